@@ -23,7 +23,6 @@ import gc
 import logging
 import os
 import random
-import resource
 import signal
 import sys
 from collections.abc import Iterator
@@ -51,6 +50,7 @@ from meridian_resp.server.http_wiring import reachable_host, serve_http
 from meridian_resp.server.io import Io, Listener, SocketListener, SystemIo, listen_tcp, listen_unix
 from meridian_resp.server.logs import Log, set_up_logging
 from meridian_resp.server.node import Node, open_keyspace
+from meridian_resp.server.open_files import raise_open_files_limit
 from meridian_resp.server.supervisor import Supervisor, find_supervisor
 from meridian_resp.server.tls import TlsConnection, TlsListener
 from meridian_resp.server.tls_contexts import TlsContextSource
@@ -75,7 +75,6 @@ _GC_THRESHOLDS = (1000, 4, 1_000_000_000)
 #: How long the reactor may have to wait for the interpreter lock while another thread opens tables
 #: or syncs files. Clients would notice Python's default of 5 ms.
 _SWITCH_INTERVAL_S = 0.0005
-_DESCRIPTORS_RESERVED = 512
 
 
 def main(settings: Settings, assignment: Assignment | None = None) -> int:
@@ -100,7 +99,7 @@ def main(settings: Settings, assignment: Assignment | None = None) -> int:
             text = "Meridian cannot start: the rule %s of the user %s: %s"
             logger.critical(text, error.rule, name, error.reason)
             return 1
-    _follow_maxclients(settings)
+    raise_open_files_limit()
     code = 1
     try:
         if settings.workers and assignment is None:
@@ -452,7 +451,7 @@ def _with_tls(
     return TlsListener(
         listeners,
         lambda channel: TlsConnection(channel, contexts.current(), settings.turn_bytes_max),
-        free_places=lambda: settings.maxclients - len(node.registry.by_number),
+        free_places=lambda: node.registry.limit.clients_max() - len(node.registry.by_number),
         monotonic=node.io.monotonic,
     )
 
@@ -537,34 +536,3 @@ async def _stop_on_signal(
             logger.info("Stopping on %s", signal.Signals(number).name)
             node.shutdown()
             return
-
-
-def _follow_maxclients(settings: Settings) -> None:
-    """Raises the limit of open files for `maxclients`, now and after CONFIG SET."""
-    possible = _raise_descriptor_limit(settings.maxclients)
-    if possible < settings.maxclients:
-        logger.warning(
-            "maxclients is %d, but the limit of open files allows %d: raise it (ulimit -n)",
-            settings.maxclients,
-            possible,
-        )
-
-    def follow() -> None:
-        possible = _raise_descriptor_limit(settings.maxclients)
-        if possible < settings.maxclients:
-            raise ValueRefusedError(
-                "The operating system is not able to handle the specified number of clients, try"
-                f" with {possible}"
-            )
-
-    settings.on_change("maxclients", follow)
-
-
-def _raise_descriptor_limit(maxclients: int) -> int:
-    """Raises the limit of open files if needed; returns how many clients it allows."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = maxclients + _DESCRIPTORS_RESERVED
-    if soft < wanted:
-        soft = wanted if hard == resource.RLIM_INFINITY else max(soft, min(wanted, hard))
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    return max(soft - _DESCRIPTORS_RESERVED, 0)

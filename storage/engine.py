@@ -319,6 +319,10 @@ class Engine:
             return 0.0  # called in every tick
         return pressure.delay_s(self._flusher.waiting(), tables, store.options)
 
+    def open_table_count(self) -> int:
+        """Returns how many file descriptors the tables hold."""
+        return self._table_set.open_count()
+
     def _level0_tables(self) -> int:
         return len(self._table_set.version.level(0))
 

@@ -97,6 +97,10 @@ class TableSet:
         """The current layout."""
         return self._versions.newest
 
+    def open_count(self) -> int:
+        """Returns the number of open tables, including replaced ones that are not released yet."""
+        return len(self._tables) + len(self.retired)
+
     def open(self) -> None:
         """Replays the manifest and opens all tables (blocking).
 

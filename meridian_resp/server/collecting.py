@@ -117,7 +117,7 @@ def _counters(node: StatisticsSources) -> ServerStatistics:
         uptime_s=now_s - node.started_at_s,
         consistency_default=level,
         connected_clients=len(sessions),
-        clients_max=node.settings.maxclients,
+        clients_max=node.registry.limit.clients_max(),
         blocked_clients=sum(session.is_held_up for session in sessions),
         monitor_clients=len(node.conditions.monitors),
         connections_accepted=registry.accepted_count,

@@ -8,6 +8,7 @@ the clock. Connections have the small `Connection` protocol of `session.py`, whi
 from __future__ import annotations
 
 import os
+import resource
 import select
 import socket
 import time
@@ -48,13 +49,16 @@ class Listener(Protocol):
 
 
 class Io(Protocol):
-    """Level-triggered socket events and the two clocks."""
+    """Level-triggered socket events, the two clocks and the limit of open files."""
 
     def monotonic(self) -> float:
         """Returns the monotonic time in seconds."""
 
     def wall_ms(self) -> int:
         """Returns the Unix time in milliseconds."""
+
+    def open_files_max(self) -> int:
+        """Returns the current limit, which an operator may change with prlimit."""
 
     def register(self, number: int, events: int) -> None:
         """Starts reporting these events of a socket."""
@@ -96,6 +100,9 @@ class SystemIo:
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
+
+    def open_files_max(self) -> int:
+        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
     def unregister(self, number: int) -> None:
         """See `Io.unregister`. The socket may already be closed."""

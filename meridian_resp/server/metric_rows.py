@@ -107,7 +107,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_clients_max",
         _GAUGE,
-        "Maximum number of client connections (maxclients).",
+        "Maximum number of client connections: maxclients, or less for lack of open files.",
         lambda server: server.clients_max,
     ),
     _Server(

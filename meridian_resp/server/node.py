@@ -45,6 +45,7 @@ from meridian_resp.server.io import Io
 from meridian_resp.server.late_replies import LateReplies
 from meridian_resp.server.listeners import Listeners
 from meridian_resp.server.long_commands import LongCommands
+from meridian_resp.server.open_files import ClientLimit
 from meridian_resp.server.output import Output
 from meridian_resp.server.primary_link import PrimaryLink
 from meridian_resp.server.reactor import Reactor
@@ -246,6 +247,7 @@ class Node:
             self.conditions,
             keyspace.databases[0],
             self.output,
+            limit=ClientLimit(settings, io.open_files_max, self.engine.open_table_count),
             on_remove=forgetting,
         )
         self.listeners = Listeners(io, self.registry)

@@ -9,6 +9,7 @@ from meridian_resp.keyspace.database import Database
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
 from meridian_resp.server.conditions import Conditions
+from meridian_resp.server.open_files import ClientLimit
 from meridian_resp.server.tls import TlsConnection
 from meridian_resp.session.permissions import permissions_of
 from meridian_resp.session.session import Connection, Outlet, Session
@@ -50,9 +51,11 @@ class Sessions:
         first_database: Database,
         outlet: Outlet,
         *,
+        limit: ClientLimit,
         on_remove: Sequence[Callable[[Session], object]],
     ) -> None:
         self._settings = settings
+        self.limit = limit
         self._limits = limits
         self._conditions = conditions
         self._first_database = first_database
@@ -67,10 +70,10 @@ class Sessions:
     def add(self, connection: Connection, peer: str, own: str, now_s: float) -> Session | None:
         """Adds a new connection; closes it and returns None if it is refused.
 
-        The limit is `maxclients`. As in Redis 7, protected mode without a password accepts only
-        clients on this machine, whatever addresses `bind` contains.
+        As in Redis 7, protected mode without a password accepts only clients on this machine,
+        whatever addresses `bind` contains.
         """
-        if len(self.by_number) >= self._settings.maxclients:
+        if not self.limit.admits(len(self.by_number)):
             self._turn_away(connection, _TOO_MANY)
             return None
         is_unix = peer.endswith(":0")

@@ -207,6 +207,9 @@ class MemoryIo:
         self._spent_s += self.reading_s
         return self._base_s() + self._spent_s
 
+    def open_files_max(self) -> int:
+        return 1 << 20
+
     def wall_ms(self) -> int:
         return START_MS + int((self._base_s() - self._first_s) * 1000)
 

@@ -17,7 +17,6 @@ import pytest
 import trio
 
 from meridian_resp import app
-from meridian_resp.config.errors import ChangeError
 from meridian_resp.config.redis_values import CommandRename
 from meridian_resp.config.settings import Settings
 from meridian_resp.server.command_table import renamed_table
@@ -125,27 +124,6 @@ def test_a_file_is_no_unix_socket(tmp_path: Path) -> None:
 def test_nothing_to_listen_on() -> None:
     with pytest.raises(OSError, match="set port, or unixsocket"):
         listen(Settings(port=0))
-
-
-def test_the_limit_of_open_files_follows_the_limit_of_clients(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (600, hard))
-    settings = Settings(maxclients=300)
-    app._follow_maxclients(settings)
-    assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 812
-    settings.change([(b"maxclients", b"10")])
-    assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 812
-    settings.change([(b"maxclients", b"400")])
-    assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 912
-    if hard != resource.RLIM_INFINITY:
-        with pytest.raises(ChangeError) as refusal:
-            settings.change([(b"maxclients", b"%d" % hard)])
-        assert refusal.value.text.endswith(f"try with {hard - 512}")
-        assert settings.maxclients == 400
-        app._follow_maxclients(Settings(maxclients=hard))
-        assert f"allows {hard - 512}" in caplog.text
 
 
 async def test_start_serve_shutdown_and_restart(tmp_path: Path) -> None:

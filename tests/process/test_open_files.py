@@ -1,0 +1,50 @@
+"""Tables and clients share the limit of open files, and tables come first."""
+
+from __future__ import annotations
+
+import resource
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.harness.server_process import ServerProcess, running
+
+pytestmark = pytest.mark.process
+
+
+def test_tables_may_use_all_that_the_hard_limit_allows(tmp_path: Path) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(1000, hard), hard))
+    try:
+        with running(tmp_path, "--maxclients", "10") as server:
+            assert resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE) == (hard, hard)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+@pytest.mark.parametrize(
+    ("limit", "tables", "clients"), [(600, 0, 88), (600, 2, 86), (100, 2, 32)]
+)
+def test_clients_leave_files_for_writes(
+    tmp_path: Path, limit: int, tables: int, clients: int
+) -> None:
+    with running(tmp_path) as server, server.connect() as writer, ExitStack() as connections:
+        resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (limit, limit))
+        for number in range(tables):
+            assert writer.ask(f"SET {number} value") == writer.ask("SAVE") == b"+OK"
+        assert writer.ask("CONFIG SET maxclients 5000").endswith(b"try with %d" % clients)
+        _fill(server, connections, clients - 1)
+        assert writer.ask("SET key value") == writer.ask("SAVE") == b"+OK"
+
+        assert server.stop() == 0
+        assert "".join(server.log).count("Clients are refused") == 1
+
+
+def _fill(server: ServerProcess, connections: ExitStack, count: int) -> None:
+    """Checks that exactly this number of further clients is accepted."""
+    for _ in range(count):
+        assert connections.enter_context(server.connect()).ask("PING") == b"+PONG"
+    for _ in range(2):
+        with server.connect() as refused:
+            assert refused.ask("PING") == b"-ERR max number of clients reached"
