@@ -234,9 +234,10 @@ class Conditions:
             return True
         return False
 
-    def must_pause(self, session: Session, runnable: Runnable, now_ms: int) -> bool:
+    def must_pause(self, session: Session, runnable: Runnable) -> bool:
         """Returns whether a command must wait for the end of a pause."""
-        if self._pause_until_ms <= now_ms:
+        # Expired keys stay until `unpause`, so an earlier write would be lost with its key.
+        if not self._pause_until_ms:
             return False
         if (runnable.spec.container or runnable.name) in _NOT_PAUSED or session.is_replica:
             return False

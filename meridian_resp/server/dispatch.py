@@ -401,7 +401,7 @@ class Dispatcher:
             if Flag.NO_MULTI in spec.flags:
                 return self._refuse(session, runnable, errors.NOT_IN_MULTI)
             return self._queue(session, runnable, given, arguments)
-        if self._conditions.must_pause(session, runnable, self._context.now_ms):
+        if self._conditions.must_pause(session, runnable):
             raise MustWait
         if level:
             return self._at_level(session, runnable, arguments, level)

@@ -164,3 +164,24 @@ async def test_info_counts_paused_clients_as_blocked(
         await client.ask("CLIENT UNPAUSE")
         assert await writer.take() == b"+OK\r\n"
         assert b"blocked_clients:0\r\n" in await client.ask("INFO clients")
+
+
+@pytest.mark.parametrize("old", ["RPUSH a old", "SET a old"])
+@pytest.mark.parametrize("is_transaction", [False, True])
+async def test_a_write_next_to_a_pause_replaces_an_expired_key(
+    old: str, is_transaction: bool, autojump_clock: object
+) -> None:
+    async with serving() as server:
+        server.node.expiry.is_active = False
+        client = LiveClient(server.io.connect())
+        await client.ask(old, "PEXPIRE a 500")
+        await trio.sleep(1.03)
+        if is_transaction:
+            client.send("MULTI", "CLIENT PAUSE 1 WRITE", "RPUSH a new", "EXEC")
+        else:
+            client.send("CLIENT PAUSE 1 WRITE")
+            await trio.sleep(0.003)  # past the deadline, but before the next beat
+            client.send("RPUSH a new")
+        await trio.sleep(0.3)
+        assert (await client.take()).endswith(b"+OK\r\n:1\r\n")
+        assert await client.ask("LRANGE a 0 -1") == b"*1\r\n$3\r\nnew\r\n"
