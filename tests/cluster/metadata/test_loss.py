@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -20,7 +20,8 @@ from cluster.metadata.commands import (
     VoterReport,
 )
 from cluster.metadata.loss import describe_loss
-from cluster.metadata.values import Placements
+from cluster.metadata.values import ClusterMap, Placements
+from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import (
     apply,
     first_map,
@@ -34,11 +35,17 @@ from tests.cluster.metadata.maps import (
 A, B, C = (node_id(number) for number in range(3))
 
 
+def with_protocol(current: ClusterMap, protocol: int) -> ClusterMap:
+    members = {node: replace(it, protocol_max=protocol) for node, it in current.members.items()}
+    return replace(current, members=members, protocol=protocol)
+
+
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 2**32))
+@example(1_246_468_131)  # a child is placed only on lost members
 def test_only_partitions_without_a_surviving_voter_are_replaced(seed: int) -> None:
     rng = Random(seed)
-    before = run(grown_map(rng), AddMember(member(30)))
+    before = with_protocol(run(grown_map(rng), AddMember(member(30))), PROTOCOL_MAX)
     others = sorted(before.members)[:-1]
     lost = tuple(rng.sample(others, rng.randint(1, len(others))))
     after = run(before, AcceptLoss(lost, before.epoch))
@@ -62,8 +69,7 @@ def test_a_child_that_is_placed_only_on_lost_members_follows_its_voters_from_ver
 ) -> None:
     current = run(first_map(2), AddMember(member(2)), SplitPartitions((0,), 1))
     current = run(current, ReportVoters((VoterReport(0, (A, C), 2),)))
-    members = {node: replace(it, protocol_max=protocol) for node, it in current.members.items()}
-    current = replace(current, members=members, protocol=protocol)
+    current = with_protocol(current, protocol)
     after, _ = apply(current, AcceptLoss((A, B), current.epoch))
     assert after.partitions[128].placements == placements
 
