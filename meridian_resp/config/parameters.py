@@ -507,7 +507,7 @@ class Parameters(StorageParameters):
         "Certificates (PEM) of the authority that has signed the certificates of other nodes.",
     )
     cluster_node_timeout_ms: int = integer(
-        "cluster-node-timeout", 15000, 0, INT32_MAX, Section.CLUSTER,
+        "cluster-node-timeout", 15000, 0, INT64_MAX, Section.CLUSTER,
         "Scales the time after which a suspected node is declared dead. The default gives 4 to"
         " 24 s with up to ten nodes. Failover depends on election-timeout instead.", unit="ms",
     )

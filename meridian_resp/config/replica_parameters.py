@@ -13,6 +13,7 @@ from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.parameter import Change, Section, integer, memory, row, switch
 from meridian_resp.config.user_parameters import UserParameters
 from meridian_resp.config.values import (
+    INT64_MAX,
     AddressType,
     SecretType,
     TextType,
@@ -129,7 +130,7 @@ class ReplicaParameters(UserParameters):
         "Memory for the latest writes, from which a replica continues without a snapshot.",
     )
     repl_backlog_ttl_s: int = integer(
-        "repl-backlog-ttl", 3600, 0, (1 << 31) - 1, Section.REPLICA,
+        "repl-backlog-ttl", 3600, 0, INT64_MAX, Section.REPLICA,
         "Seconds for which a primary keeps its backlog after the last replica has left. 0 means"
         " forever.",
     )

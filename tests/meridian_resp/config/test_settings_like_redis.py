@@ -39,7 +39,8 @@ NAMES = [
         "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes", "tls-port",
         "search-memory-mb", "search-timeout", "search-default-dialect",
         "repl-json", "repl-field-expiry", "primaryauth", "primaryuser", "replica-backlog-max",
-        "tls-replication", "replica-announce-ip", "slave-announce-ip",
+        "tls-replication", "replica-announce-ip", "slave-announce-ip", "replica-promotion-timeout",
+        "repl-backlog-size",  # Redis rounds it up to 16 KB
     }
 ]  # fmt: skip
 VALUES = st.one_of(
@@ -104,6 +105,13 @@ def answer_of_settings(settings: Settings, pairs: list[tuple[str, str]]) -> str:
     except ChangeError as error:
         return error.text
     return "OK"
+
+
+def test_each_option_has_the_bounds_of_redis(reference: Reference) -> None:
+    """The error for a number out of range names both bounds."""
+    changes = {name: [(name, "-9223372036854775808")] for name in NAMES}
+    expected = {name: answer_of_redis(reference.client, one) for name, one in changes.items()}
+    assert {name: answer_of_settings(Settings(), one) for name, one in changes.items()} == expected
 
 
 @hypothesis_settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
