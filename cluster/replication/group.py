@@ -135,16 +135,23 @@ class Group:
 
     def _find_quorum(self) -> Quorum:
         target = self.target
+        reported = Quorum.of(Configuration(target.reported), target.removed)
         if self.is_void:
-            quorum = Quorum.of(Configuration(target.reported), target.removed)
+            quorum = reported
         elif self.is_outdated:
-            quorum = Quorum.of(Configuration(target.reported), target.removed)
+            quorum = reported
             if not quorum.has_lost_majority:
                 # The removed voters may have left by a regular move, so keep the full quorum.
                 return Quorum.of(self.configuration)
         else:
             quorum = Quorum.of(self.configuration, target.removed)
-        return quorum if quorum.sets else Quorum((((self.name,), 1),), has_lost_majority=True)
+        if not quorum.sets:
+            quorum = Quorum((((self.name,), 1),), has_lost_majority=True)
+        if self.has_copy and quorum.has_lost_majority and {*reported.voters} - {*quorum.voters}:
+            # The map's voters may have missed a move that was never reported. They can elect a
+            # leader of their own until they have this log.
+            return Quorum(quorum.sets + reported.sets, has_lost_majority=True)
+        return quorum
 
     @property
     def is_outdated(self) -> bool:

@@ -1,0 +1,90 @@
+"""A majority is lost after a move, and before the map has the new voters."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.metadata.commands import AcceptLoss
+from tests.sim.replication.checkers import Checkers
+from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map
+from tests.sim.replication.script import Script
+from tests.sim.replication.server import Process
+
+
+class UnreportedMove(Script):
+    """The map's voters are A, C and D. B has replaced A, and then C and D are lost.
+
+    A and B are stopped. With `has_split`, the partition comes from a split that A has missed.
+    """
+
+    muted = ""
+    """The reports of these nodes do not reach the map."""
+
+    def __init__(self, *, has_split: bool = False, term: int = 10) -> None:
+        maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["CAD"]))
+        super().__init__(maps=maps)
+        assert self.is_healed()
+        for name in "CAD":
+            self.processes[name].core.state.step_down(self.group(name), term)
+        self.write(b"1", need=3)
+        assert self.is_healed()
+        self.stores["A"].write_committed()
+        self.stop("A")
+        self.number = 2 if has_split else 1
+        if has_split:
+            maps.split(1)
+            assert self.run_ticks(until=lambda: not maps.newest.splitting())
+        self.muted = "BCD"
+        self.move_to("CBD")
+        self.run_ticks(seconds=1)
+        assert self.group("B", self.number).replicas == tuple("CBD")
+        for name in "BCD":
+            self.stop(name)
+        self.names, self.muted = "AB", ""
+        self.checkers = Checkers(self.disks, self.stores, is_committed_kept=False)
+        self.checkers.ignored = "CD"
+        assert maps.apply(AcceptLoss(("C", "D"), maps.newest.epoch))
+
+    def work(self, process: Process) -> None:
+        if process.name in self.muted:
+            process.core.take_reports()
+        super().work(process)
+
+    def move_to(self, names: str) -> None:
+        self.maps.move(self.number, names)
+        self.maps.do_duties({})
+
+
+@pytest.mark.parametrize("has_split", [False, True])
+def test_the_new_voter_does_not_lead_beside_the_voter_of_the_map(has_split: bool) -> None:
+    script = UnreportedMove(has_split=has_split)
+    script.start("A")
+    script.write(b"2", group=script.number)
+    script.run_ticks(seconds=0.5)
+    script.move_to("B")
+    script.isolate("B")
+    script.start("B")
+    script.run_ticks()
+    script.stalled.clear()
+    assert script.is_healed(), script.find_difference()
+    assert script.values(script.number) == [{b"k": b"2"}]
+
+
+def test_the_new_voter_does_not_serve_while_the_voter_of_the_map_can_elect_itself() -> None:
+    script = UnreportedMove()
+    script.muted = "B"
+    script.start("B")
+    script.run_ticks(seconds=0.5)
+    script.start("A")
+    work = script.work
+    script.work = lambda process: work(process) if process.name == "B" else None
+    assert script.run_ticks(until=lambda: script.group("B").leader == "B")
+    script.isolate("B")
+    script.work = work  # A has voted, and learns of the loss only now
+    script.run_ticks()
+    assert [name for name in "AB" if script.leads(name)] == ["A"]
+    script.write(b"2")
+    script.muted = ""
+    script.stalled.clear()
+    assert script.is_healed(), script.find_difference()
+    assert script.values() == [{b"k": b"2"}]
