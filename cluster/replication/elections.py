@@ -75,10 +75,25 @@ def _next_term(state: NodeState, group: Group) -> int:
     entries of such a term, and would take new ones with the same term and index for equal. So the
     group skips many terms. The number is random, because it may have missed an earlier jump, too.
     """
-    distant = group.log.last_term + _TERMS_SKIPPED_MIN
+    distant = (group.log.last_term or _inherited_term(state, group)) + _TERMS_SKIPPED_MIN
     if group.quorum.has_lost_majority and group.term < distant < _JUMPS_END:
         return distant + state.random.randrange(3 * _TERMS_SKIPPED_MIN)
     return group.term + 1
+
+
+def _inherited_term(state: NodeState, group: Group) -> int:
+    """Returns this node's highest term in the groups that a group was split from.
+
+    A remainder has term 0, but the real copies have continued the terms of these groups.
+    """
+    assert state.layout is not None
+    partitions, term = state.layout.partitions, 0
+    part = partitions.get(group.number)
+    while part is not None and part.parent is not None and part.parent < part.number:
+        if known := state.groups.get(part.parent) or state.records.get(part.parent):
+            term = max(term, known.term)
+        part = partitions.get(part.parent)
+    return term
 
 
 def _wait_for_votes(state: NodeState, group: Group) -> None:

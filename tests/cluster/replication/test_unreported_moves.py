@@ -88,3 +88,19 @@ def test_the_new_voter_does_not_serve_while_the_voter_of_the_map_can_elect_itsel
     script.stalled.clear()
     assert script.is_healed(), script.find_difference()
     assert script.values() == [{b"k": b"2"}]
+
+
+@pytest.mark.parametrize("delay_s", [0.05, 0.1, 0.2])
+def test_a_real_copy_does_not_replace_the_writes_that_followed_a_remainder(delay_s: float) -> None:
+    """Earlier recoveries have raised the parent's term, and B's copy has inherited it."""
+    script = UnreportedMove(has_split=True, term=70_000)
+    script.start("A")
+    script.write(b"2", group=2)
+    script.run_ticks(seconds=0.5)
+    script.stop("A")
+    script.start("B")
+    script.run_ticks(seconds=delay_s)
+    script.start("A")
+    script.run_ticks(seconds=1, is_synced=False)  # B campaigns while A's vote is not saved
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2) == [{b"k": b"2"}]
