@@ -1,7 +1,8 @@
 """Removes nodes that are permanently lost, even if most voters are among them.
 
-With a majority of voters, `AcceptLoss` is an ordinary command. Without one, the node that gets the
-request creates a *new cluster* from its current map, with itself as the only voter:
+With a majority of voters, `AcceptLoss` is an ordinary command. The map first gets the moves that
+were not reported (unreported_moves.py). Without a majority, the node that gets the request creates
+a *new cluster* from its current map, with itself as the only voter:
 
 1. All other remaining members must answer, have no newer map, and have known no leader for
    `leaderless_s`.
@@ -32,13 +33,20 @@ from cluster.encoding import encode
 from cluster.events import Answered, Restart
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import Record, RecordKind
-from cluster.metadata.commands import AcceptLoss, AcceptOldCopy
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, ReportVoters
 from cluster.metadata.group import initial_group
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
 from cluster.metadata.loss import describe_loss, partitions_at_risk
 from cluster.metadata.member_changes import accept_old_copy
+from cluster.metadata.partition_changes import report_voters
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
 from cluster.metadata.state_machine import apply_command
+from cluster.metadata.unreported_moves import (
+    describe_unreported_moves,
+    find_unreported_moves,
+    is_map_behind,
+    nodes_to_ask,
+)
 from cluster.metadata.values import ClusterMap, Predecessor
 from cluster.old_copies import OldCopies
 from cluster.reporting import Reporting
@@ -254,14 +262,20 @@ class Recovery:
         leaderless_ms = [reply.leaderless_ms for reply in survey.replies.values()]
         leaderless_ms.append(state.log.leaderless_ms(state.now))
         has_leader = 0 in leaderless_ms
-        reports, later = self._reporting.reports, []
+        reports, later, moves = self._reporting.reports, [], ReportVoters(())
+        is_removal = not isinstance(survey.request, AcceptOldCopies)
         if not has_leader:
             if error := self._check_remaining(survey, current, leaderless_ms):
                 state.outbox.refuse(request_id, error)
                 return
-            is_removal = not isinstance(survey.request, AcceptOldCopies)
             recovered = with_later_changes(current, survey.lost if is_removal else (), reports)
             current, later = recovered, describe_later_changes(current, recovered, reports)
+        elif is_removal:
+            if error := _check_reports(current, survey.lost, reports):
+                state.outbox.refuse(request_id, error)
+                return
+            moves = find_unreported_moves(current, survey.lost, reports)
+            later = describe_unreported_moves(moves)
         if has_leader and not survey.lost:
             state.outbox.answer(request_id, _REMOVED_ALREADY)
         elif isinstance(survey.request, AcceptOldCopies):
@@ -270,7 +284,8 @@ class Recovery:
             else:
                 self._continue_with_old_copies(request_id, survey.lost, current)
         elif isinstance(survey.request, ShowLoss):
-            text = _describe(survey.lost, current, reports, later, has_leader=has_leader)
+            moved = report_voters(current, moves)
+            text = _describe(survey.lost, moved, reports, later, has_leader=has_leader)
             state.outbox.answer(request_id, Done(text, current.epoch))
         elif any(
             partition.epoch > survey.request.at_epoch
@@ -279,7 +294,7 @@ class Recovery:
             text = "ERR a partition that may lose writes has changed: look again at the loss"
             state.outbox.refuse(request_id, text)
         elif has_leader:
-            state.propose(request_id, replace(survey.request, nodes=survey.lost))
+            self._propose_loss(request_id, replace(survey.request, nodes=survey.lost), moves)
         else:
             self._continue_without(request_id, replace(survey.request, nodes=survey.lost), current)
 
@@ -318,6 +333,18 @@ class Recovery:
             if not _lists_copies(self._reporting.reports.get(node), current):
                 return f"ERR {node} has not reported its copies yet; try again in a moment"
         return ""
+
+    def _propose_loss(self, request_id: int, command: AcceptLoss, moves: ReportVoters) -> None:
+        def on_answer(answer: Answer) -> None:
+            if isinstance(answer, Done):
+                self._state.propose(request_id, command)
+            else:
+                self._state.outbox.answer(request_id, answer)
+
+        if moves.reports:
+            self._state.propose_own(moves, on_answer)
+        else:
+            self._state.propose(request_id, command)
 
     def _propose_old_copies(self, request_id: int, nodes: tuple[NodeId, ...]) -> None:
         def on_answer(answer: Answer) -> None:
@@ -396,6 +423,23 @@ class Recovery:
             *state.groups.records(),
         )
         state.restart(Restart(records, is_same_node=True, answers=answers))
+
+
+def _check_reports(
+    current: ClusterMap, lost: tuple[NodeId, ...], reports: Mapping[NodeId, NodeReport]
+) -> str:
+    """Returns an error if this node could overlook a move that was not reported."""
+    for node, report in sorted(reports.items()):
+        if is_map_behind(current, report):
+            return f"ERR {node} has a newer map, which this node is fetching; try again"
+    for node in nodes_to_ask(current, lost):
+        if not _lists_copies(reports.get(node), current):
+            return (
+                f"ERR {node} at {current.members[node].endpoint} has not reported its copies. A "
+                "partition that loses its majority may have moved there. If the node is running, "
+                "try again in a moment. Otherwise start it, or name it too"
+            )
+    return ""
 
 
 def _lists_copies(report: NodeReport | None, current: ClusterMap) -> bool:

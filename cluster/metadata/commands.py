@@ -165,7 +165,8 @@ class VoterReport(Value, frozen=True):
 class ReportVoters(Value, frozen=True, tag=26):
     """Records the voters that leaders of groups report; outdated reports are ignored.
 
-    Leaders report only configurations that are committed and not joint.
+    Leaders report only configurations that are committed and not joint. A recovery may report a
+    joint one (unreported_moves.py).
     """
 
     reports: tuple[VoterReport, ...]

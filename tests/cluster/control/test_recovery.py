@@ -163,6 +163,42 @@ def test_the_new_map_has_the_splits_and_voters_that_only_the_copies_show() -> No
         assert (partition.slots, current.voters_of(partition)) == (copy.slots, (other.node,))
 
 
+@pytest.mark.parametrize(
+    ("changes", "term", "is_added"),
+    [(2, 5, True), (1, 5, False), (2, 3, False)],
+    ids=["finished", "joint", "discarded by an earlier recovery"],
+)
+def test_a_node_with_an_unreported_move_becomes_a_voter(
+    changes: int, term: int, is_added: bool
+) -> None:
+    world = with_keys(5)
+    nodes = lose(world, world.machines[3:])
+    asked, old, new = world.machines[:3]
+    part = next(p for p in map_of(old).partitions.values() if {*p.voters} == {*nodes, old.node})
+    missed = CopyReport(part.slots, part.number, 4, 7, part.configuration)
+    moved = CopyReport(part.slots, part.number, term, 9, part.configuration + changes)
+    old.data.reported = CopiesReport(1, held=(missed,))
+    new.data.reported = CopiesReport(1, held=(moved,))
+    shown = accept(world, asked, nodes)
+    world.run_until(lambda: nodes[0] in map_of(asked).removed)
+    current = map_of(asked)
+    assert not current.continues
+    assert (new.node in current.partitions[part.number].voters) == is_added
+    assert ("1 partitions have moves" in shown) == is_added
+
+
+def test_a_majority_of_a_partition_is_given_up_only_when_all_copies_are_known() -> None:
+    world = with_keys(5)
+    nodes = lose(world, world.machines[3:])
+    asked, other = world.machines[:2]
+    epoch = map_of(asked).epoch
+    other.data.reported = CopiesReport(epoch=epoch + 9, held=(CopyReport(ALL_SLOTS, 0, 2, 9, 9),))
+    assert "has a newer map" in world.refused(asked, AcceptLoss(nodes, epoch))
+    other.data.reported = NodeReport(copies=2)
+    assert "has not reported its copies" in world.refused(asked, AcceptLoss(nodes, epoch))
+    accept(world, asked, nodes[:1])  # each partition keeps its majority
+
+
 def miss_a_join(
     count: int, behind: int, *, is_new_lost: bool = False
 ) -> tuple[CalmWorld, SimulatedMachine, tuple[NodeId, ...]]:

@@ -33,7 +33,7 @@ KNOWN_SEEDS = {
     "separate_slots": 19,
     "pause_for_split": 5,
     "remainder_at_installation": 18,
-    "remainder_before_split": 104,
+    "remainder_before_split": 252,
     "remote_copies_do_not_count": 3,
     "remote_wait": 2,
     "remote_longest_log": 2,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.unreported_moves import find_unreported_moves
 from tests.sim.replication.checkers import Checkers
-from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map
+from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.script import Script
 from tests.sim.replication.server import Process
 
@@ -104,3 +105,35 @@ def test_a_real_copy_does_not_replace_the_writes_that_followed_a_remainder(delay
     script.run_ticks(seconds=1, is_synced=False)  # B campaigns while A's vote is not saved
     assert script.is_healed(), script.find_difference()
     assert script.values(2) == [{b"k": b"2"}]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize(
+    ("new", "lost"), [("DEF", "BC"), ("CDE", "BC"), ("ADE", "BC"), ("BCD", "BC"), ("DEF", "ABC")]
+)
+def test_a_recovery_continues_from_the_new_voters(new: str, lost: str, is_cancelled: bool) -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCDEF"}, ["BCA"]))
+    script = Script(maps=maps)
+    script.write(b"1", need=3)
+    script.stop("A")
+    maps.withholds_moves = True
+    for names in (new, "BCA") if is_cancelled else (new,):
+        maps.move(1, names)
+        maps.do_duties({})
+        script.run_ticks(seconds=1)
+    script.write(b"2")
+    assert set(script.group("D").replicas) == set(new)
+    script.isolate("A")
+    script.start("A")
+    for name in lost:
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.ignored = lost
+    assert maps.apply(find_unreported_moves(maps.newest, lost, reports_of(script.processes)))
+    assert maps.apply(AcceptLoss(tuple(lost), maps.newest.epoch))
+    script.run_ticks(seconds=1)
+    assert not script.leads("A")
+    maps.withholds_moves = False
+    script.stalled.clear()
+    assert script.is_healed(), script.find_difference()
+    assert script.values()[0] == {b"k": b"2"}

@@ -48,6 +48,8 @@ class DatacenterMaps(Maps):
         self.all = [first]
         self.is_deaf = False
         """Reports of voters are lost."""
+        self.withholds_moves = False
+        """Reports of voters are lost, except those that end a split."""
         first.check_invariants()
 
     def apply(self, command: commands.MapCommand) -> bool:
@@ -72,7 +74,8 @@ class DatacenterMaps(Maps):
         self.apply(commands.SplitPartitions((number,), self.newest.epoch))
 
     def report(self, report: commands.VoterReport) -> None:
-        if not self.is_deaf:
+        partition = self.newest.partitions.get(report.partition)
+        if not (self.is_deaf or (self.withholds_moves and partition and partition.voters)):
             self.apply(commands.ReportVoters((report,)))
 
     def do_duties(self, reports: Mapping[NodeId, NodeReport]) -> bool:

@@ -2,7 +2,7 @@
 
 Besides the faults of `World`, appends fail at random. Other voters are down when these nodes
 return, so some parts have no majority and become remainders. The other voters return later, or
-their loss is accepted.
+their loss is accepted. In half of the histories with a loss, no move is reported until then.
 
 Each slot gets a marker key at the start. A voter must always have the markers of its slots. At the
 end all copies must have them, unless a partition has lost all its voters.
@@ -17,6 +17,7 @@ import attrs
 
 from cluster.metadata.commands import AcceptLossOfSlots
 from cluster.metadata.loss import partitions_lost_with
+from cluster.metadata.unreported_moves import find_unreported_moves, nodes_to_ask
 from cluster.metadata.values import replicas_in
 from cluster.slots import ALL_SLOTS, SlotSet
 from tests.sim.replication.checkers import Checkers, Violation
@@ -32,7 +33,7 @@ MARKER = b"marker"
 
 
 class MissedSplitWorld(World):
-    """One history. `changes` may also set `loses` and `has_datacenters`."""
+    """One history. `changes` may also set `loses`, `withholds_moves` and `has_datacenters`."""
 
     homes: tuple[str, ...] = ("ABCD", "ABCDE")
     """The choices for the nodes of the home datacenter."""
@@ -48,6 +49,8 @@ class MissedSplitWorld(World):
     ) -> None:
         random, changes = Random(f"missed splits {seed}"), dict(changes or {})
         self.loses = changes.pop("loses", random.random() < 0.5)
+        withholds = self.loses and Random(f"withheld moves {seed}").random() < 0.5
+        self.withholds_moves = changes.pop("withholds_moves", withholds)
         self.error_chance = random.choice((0, 0.01, 0.05))
         nodes = {"dc1": random.choice(self.homes)}
         count = 5 if len(nodes["dc1"]) == 5 and random.random() < 0.2 else 3
@@ -69,6 +72,7 @@ class MissedSplitWorld(World):
     def run(self) -> None:
         random, faulty = self.random, self.mixture
         self._write_markers()
+        self.maps.withholds_moves = self.withholds_moves
         voters = random.choice(list(self.maps.newest.partitions.values())).voters
         away = random.sample(voters, random.randint(1, len(voters) // 2))
         self._keep_down(away)
@@ -82,11 +86,11 @@ class MissedSplitWorld(World):
         self._begin_faults(faulty)
         self._keep_down(down)
         if self.loses and random.random() < 0.5:
-            self._accept_loss(down)
+            self._recover(down)
         self.absent -= set(away)
         self.run_steps(random.choice((50, 200, 300)))
         if self.loses and not self.checkers.ignored:
-            self._accept_loss(down)
+            self._recover(down)
         if self.checkers.ignored:
             self._restart_clients()
         self.absent.clear()
@@ -158,6 +162,20 @@ class MissedSplitWorld(World):
         if current.copies and random.random() < 0.5:  # some partitions may need a failover
             return [name for name in self.maps.nodes_in("dc1") if name not in away]
         return others if random.random() < 0.9 else others[:1]
+
+    def _recover(self, lost: list[str]) -> None:
+        """Does what cluster/recovery.py does while the metadata log has a leader."""
+        for name in nodes_to_ask(self.maps.newest, lost):
+            if name not in self.processes:
+                self.start(name)  # the command is refused until then
+        moves = find_unreported_moves(self.maps.newest, lost, reports_of(self.processes))
+        self.maps.withholds_moves = False
+        if moves.reports:
+            self.log(f"the recovery reports {moves.reports}")
+            self.counts["unreported moves"] += len(moves.reports)
+            assert self.maps.apply(moves)
+            self.run_steps(self.random.choice((0, 0, 10, 100)))
+        self._accept_loss(lost)
 
     def _accept_loss(self, lost: list[str]) -> None:
         self.log(f"the loss of {lost} is accepted")
