@@ -90,7 +90,7 @@ def describe_loss(
         warnings: of losses that the map does not show.
     """
     lost, total = partitions_lost_with(current, nodes), len(current.partitions)
-    at_risk = len(partitions_at_risk(current, nodes))
+    at_risk = {partition.number for partition in partitions_at_risk(current, nodes)}
     lines, numbers = [*warnings], {partition.number for partition in lost}
     if (home := _next_home(current, nodes)) != current.home_datacenter:
         lines.append(f"Datacenter {home} becomes the home.")
@@ -103,15 +103,20 @@ def describe_loss(
             f"{', '.join(str(p.number) for p in lost)} "
             f"(slots {SlotSet.union(p.slots for p in lost)})."
         )
-    if switching := len(_find_switching(current, nodes, reports or {}) - numbers):
+    if switching := _find_switching(current, nodes, reports or {}) - numbers:
         lines.append(
-            f"{switching} of {total} partitions may have been switching over to these nodes. "
+            f"{len(switching)} of {total} partitions may have been switching over to these nodes. "
             "Writes that had reached only them are lost. Make sure that the nodes are stopped."
+        )
+    if moving := _find_moving(current, nodes, reports or {}) - numbers - switching - at_risk:
+        lines.append(
+            f"{len(moving)} of {total} partitions may have moved to these nodes. Writes that had "
+            "reached only them are lost."
         )
     if at_risk:
         lines.append(
-            f"{at_risk} of {total} partitions continue from a minority of their copies. Writes "
-            "that had not reached these copies are lost."
+            f"{len(at_risk)} of {total} partitions continue from a minority of their copies. "
+            "Writes that had not reached these copies are lost."
         )
     lines = lines or ["Every partition has enough copies on other nodes, so no key is lost."]
     lines += _describe_fewer_voters(current, nodes, numbers)
@@ -170,6 +175,25 @@ def _find_switching(
         for number, p in partitions.items()
         if is_changing_home(current, p) and lost.intersection(p.replicas(current.home_datacenter))
     }
+
+
+def _find_moving(
+    current: ClusterMap, nodes: Collection[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> set[int]:
+    """Returns the leaderless partitions in which a move may have given these nodes a majority."""
+    partitions = current.partitions
+    held = [copy for it in reports.values() if isinstance(it, CopiesReport) for copy in it.held]
+    # The map does not show a move that was cancelled too late.
+    found = {
+        copy.number
+        for copy in held
+        if (p := partitions.get(copy.number)) and copy.configuration > p.configuration
+    }
+    for number, partition in partitions.items():
+        wanted = set(voters_wanted(partition.placements, current.home_datacenter))
+        if current.is_moving(partition) and 2 * len(wanted.difference(nodes)) < len(wanted):
+            found.add(number)
+    return found - {led.number for report in reports.values() for led in report.partitions}
 
 
 def slots_left_empty(

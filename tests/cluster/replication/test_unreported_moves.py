@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.loss import describe_loss
 from cluster.metadata.unreported_moves import find_unreported_moves
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
@@ -137,3 +138,24 @@ def test_a_recovery_continues_from_the_new_voters(new: str, lost: str, is_cancel
     script.stalled.clear()
     assert script.is_healed(), script.find_difference()
     assert script.values()[0] == {b"k": b"2"}
+
+
+@pytest.mark.parametrize("evidence", ["map", "copies"])
+def test_the_loss_of_unreported_voters_is_not_called_harmless(evidence: str) -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCDEF"}, ["ABC"]))
+    script, before = Script(maps=maps), maps.newest
+    maps.withholds_moves = True
+    maps.move(1, "DEF")
+    maps.do_duties({})
+    script.run_ticks(seconds=1)
+    script.write(b"1")
+    script.stop("F")
+    script.run_ticks(seconds=1)
+    assert "no key is lost" in describe_loss(maps.newest, "F", reports_of(script.processes))[0]
+    script.stop("D")
+    script.stop("E")
+    if evidence == "map":
+        lines = describe_loss(maps.newest, "DEF")
+    else:  # as after a move that was cancelled too late
+        lines = describe_loss(before, "DEF", reports_of(script.processes))
+    assert "1 of 1 partitions may have moved to these nodes" in lines[0]
