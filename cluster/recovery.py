@@ -44,6 +44,7 @@ from cluster.metadata.state_machine import apply_command
 from cluster.metadata.unreported_moves import (
     describe_unreported_moves,
     find_unreported_moves,
+    has_unreported_move,
     is_map_behind,
     nodes_to_ask,
 )
@@ -132,10 +133,14 @@ class Recovery:
         state.resets.append(request_id)
         if state.map is None or len(state.map.members) == 1:
             state.leave_cluster("it was reset")
+            return
+        state.publish_map()
+        command = AcceptLoss((state.own_id,), state.map.epoch)
+        # A move that this node has missed is in the log of another voter, whose vote is needed.
+        if has_unreported_move(state.map, state.own_id, state.data.report()):
+            self._begin_survey(request_id, command, command.nodes)
         else:
-            state.publish_map()
-            state.callbacks[request_id] = partial(self._finish_reset, request_id)
-            state.propose(request_id, AcceptLoss((state.own_id,), state.map.epoch))
+            self._propose_reset(request_id, command)
 
     def request(self, request_id: int, request: ShowLoss | AcceptLoss) -> None:
         state, current = self._state, self._state.map
@@ -226,6 +231,26 @@ class Recovery:
             if _is_superseded(state.map, successor, state.own_id, sender):
                 state.leave_cluster("it was declared lost (meridian-ctl recover)")
 
+    def _conclude_reset(self, request_id: int, survey: _Survey) -> None:
+        state, reports, command = self._state, self._reporting.reports, survey.request
+        assert isinstance(command, AcceptLoss)
+
+        def on_answer(answer: Answer) -> None:
+            if isinstance(answer, Done):
+                self._propose_reset(request_id, command)
+            else:
+                self._finish_reset(request_id, answer)
+
+        if state.map is None or _check_reports(state.map, survey.lost, reports):
+            # The node stays in the map as a dead member, so the partition is not replaced.
+            self._finish_reset(request_id, Done())
+        else:
+            state.propose_own(find_unreported_moves(state.map, survey.lost, reports), on_answer)
+
+    def _propose_reset(self, request_id: int, command: AcceptLoss) -> None:
+        self._state.callbacks[request_id] = partial(self._finish_reset, request_id)
+        self._state.propose(request_id, command)
+
     def _finish_reset(self, request_id: int, answer: Answer) -> None:
         state = self._state
         if state.data.key_count():
@@ -256,6 +281,9 @@ class Recovery:
 
     def _conclude(self, request_id: int) -> None:
         state, current, survey = self._state, self._state.map, self._surveys.pop(request_id)
+        if request_id in state.resets:
+            self._conclude_reset(request_id, survey)
+            return
         if current is None or not current.members.keys() >= set(survey.lost):
             state.outbox.refuse(request_id, "ERR the members have changed meanwhile; try again")
             return

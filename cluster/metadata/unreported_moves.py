@@ -32,6 +32,13 @@ def nodes_to_ask(current: ClusterMap, lost: Collection[NodeId]) -> list[NodeId]:
     )
 
 
+def has_unreported_move(current: ClusterMap, node: NodeId, report: NodeReport) -> bool:
+    """Whether a node has a move that the map lacks, in a partition that needs its vote."""
+    known = {it.number: it.configuration for it in _losing_majority(current, (node,))}
+    held = report.held if isinstance(report, CopiesReport) else ()
+    return any(copy.configuration > known[copy.number] for copy in held if copy.number in known)
+
+
 def is_map_behind(current: ClusterMap, report: NodeReport) -> bool:
     """Whether a node has a newer map, and a move from voters that this map may not show."""
     if not isinstance(report, CopiesReport) or report.epoch <= current.epoch:

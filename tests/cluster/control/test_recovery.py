@@ -199,6 +199,27 @@ def test_a_majority_of_a_partition_is_given_up_only_when_all_copies_are_known() 
     accept(world, asked, nodes[:1])  # each partition keeps its majority
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_a_reset_of_the_last_old_voter_keeps_a_partition_that_has_moved(is_listed: bool) -> None:
+    world = CalmWorld(3)
+    world.meet()
+    old, new, _ = world.machines
+    former, part = old.node, map_of(old).partitions[0]
+    assert former is not None
+    known = part.configuration + 100
+    world.must(old, ReportVoters((VoterReport(0, (former,), known),)))
+    moved = CopiesReport(1, held=(CopyReport(part.slots, 0, 5, 9, known + 2),))
+    old.data.reported, new.data.reported = moved, moved if is_listed else NodeReport(copies=1)
+    world.must(old, r.Reset())
+    if not is_listed:
+        world.run(30.0)
+        assert former in map_of(new).members
+        new.data.reported = moved
+        accept(world, new, (former,))
+    world.run_until(lambda: former in map_of(new).removed)
+    assert new.node in map_of(new).partitions[0].voters
+
+
 def miss_a_join(
     count: int, behind: int, *, is_new_lost: bool = False
 ) -> tuple[CalmWorld, SimulatedMachine, tuple[NodeId, ...]]:
