@@ -464,9 +464,17 @@ class World:
             process.core.state.review()
         for disk in self.disks.values():
             disk.is_full, disk.kill_chance = False, 0.0
+        # A running installation passes the damage from before on to its remainders.
+        states = [process.core.state for process in self.processes.values()]
+        installing = [(state, number) for state in states for number in state.installing]
         difference = ""
         for count in range(3000):
             self.step()
+            for state, number in installing:
+                if (group := state.copies.get(number)) and group.is_damaged:
+                    group.is_damaged = False
+                    state.review()
+            installing = [(state, n) for state, n in installing if n in state.installing]
             if count == 30:
                 self.mixture = attrs.evolve(self.mixture, requests=0.0)
             if count % 10 == 9:
