@@ -33,6 +33,10 @@ class TickAbandoned(StorageError):
         self.text = text
 
 
+class PartlyApplied(Exception):
+    """An exception has interrupted a write. Its tick can be neither logged nor undone safely."""
+
+
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 SYNTAX: Final = "ERR syntax error"
 NOT_INTEGER: Final = "ERR value is not an integer or out of range"

@@ -17,6 +17,8 @@ from collections import deque
 from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
+from meridian_resp.errors import PartlyApplied
+
 if TYPE_CHECKING:
     from storage.group_log import GroupLog
 
@@ -94,6 +96,8 @@ class Job:
             next(self._steps)
         except StopIteration as stop:
             self.is_done, self.result = True, stop.value
+        except (MemoryError, PartlyApplied):
+            raise  # the slice may have changed data, so this tick must not be logged
         except Exception as failure:
             # The local variables of the frames may hold a million elements.
             traceback.clear_frames(failure.__traceback__)

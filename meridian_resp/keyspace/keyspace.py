@@ -18,7 +18,13 @@ import binascii
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from meridian_resp.errors import CommandError, TickAbandoned, key_too_long, too_much_written
+from meridian_resp.errors import (
+    CommandError,
+    PartlyApplied,
+    TickAbandoned,
+    key_too_long,
+    too_much_written,
+)
 from meridian_resp.keyspace.changes import (
     EVICTED,
     EXPIRED,
@@ -157,6 +163,7 @@ class Keyspace:
             CommandError: a key is too long. Nothing was applied.
             StorageError: an existing value could not be read. Nothing was applied.
             NotInMemory: a job has locked a key. Nothing was applied.
+            MemoryError, PartlyApplied: the keyspace must not be used again.
         """
         pending = self.effects.pending
         if len(pending) > 1:
@@ -316,39 +323,42 @@ class Keyspace:
 
         The record of the key is written at the end of the tick.
         """
-        if change.__class__ is Elements and old.__class__ is Entry and old.kind == change.kind:
-            # A collection changes in place.
-            value: Collection = old.value  # type: ignore[assignment] # or Unloaded with a part
-            count, content_bytes = value.count, value.content_bytes
-            expiring = old.fields_due_ms and value.expiring
-            rewritten = value.apply(change.change)
-            if old.fields_due_ms or value.expiring:
-                database.cache_bytes += expiry_bytes(value.expiring) - expiry_bytes(expiring)
-                database.follow_expiries(key, old)
-            added, growth = value.count - count, value.content_bytes - content_bytes
-            database.cache_bytes += added * value.element_bytes + growth * value.copies
-            if rewritten is not None:
-                self.state.long_bytes += rewritten + max(growth, 0)
-                self.state.written_bytes += rewritten
-            if self.state.is_counting:
-                overhead = (added if added > 0 else 1) * (len(key) + OVERHEAD_BYTES)
-                self.state.written_bytes += overhead + growth if growth > 0 else overhead
-                if value.changes is None and key not in database.changed:
-                    # A packed value is written whole.
-                    self.state.written_bytes += min(content_bytes, value.content_bytes)
-            if not value.count:
-                self._change_value(database, key, old, None)
-            elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
-                self.state.long_bytes += 0 if key in database.changed else value.content_bytes
-        elif change is None and old.__class__ is Entry and not old.kind:
-            # Fast path for deleting a string with an expiry, as clients do to release a lock.
-            database.cache_bytes -= len(old.value)
-            database.count -= 1
-            database.expiring -= old.expire_at_ms != 0
-            self.state.has_new_counts = True
-            database.hot[hash(key) & SHARD_MASK][key] = ABSENT
-        elif not self._change_value(database, key, old, change):
-            return False
+        try:
+            if change.__class__ is Elements and old.__class__ is Entry and old.kind == change.kind:
+                # A collection changes in place.
+                value: Collection = old.value  # type: ignore[assignment] # or Unloaded with a part
+                count, content_bytes = value.count, value.content_bytes
+                expiring = old.fields_due_ms and value.expiring
+                rewritten = value.apply(change.change)
+                if old.fields_due_ms or value.expiring:
+                    database.cache_bytes += expiry_bytes(value.expiring) - expiry_bytes(expiring)
+                    database.follow_expiries(key, old)
+                added, growth = value.count - count, value.content_bytes - content_bytes
+                database.cache_bytes += added * value.element_bytes + growth * value.copies
+                if rewritten is not None:
+                    self.state.long_bytes += rewritten + max(growth, 0)
+                    self.state.written_bytes += rewritten
+                if self.state.is_counting:
+                    overhead = (added if added > 0 else 1) * (len(key) + OVERHEAD_BYTES)
+                    self.state.written_bytes += overhead + growth if growth > 0 else overhead
+                    if value.changes is None and key not in database.changed:
+                        # A packed value is written whole.
+                        self.state.written_bytes += min(content_bytes, value.content_bytes)
+                if not value.count:
+                    self._change_value(database, key, old, None)
+                elif value.changes is None and value.content_bytes > _LONG_RECORD_BYTES:
+                    self.state.long_bytes += 0 if key in database.changed else value.content_bytes
+            elif change is None and old.__class__ is Entry and not old.kind:
+                # Fast path for deleting a string with an expiry, as clients do to release a lock.
+                database.cache_bytes -= len(old.value)
+                database.count -= 1
+                database.expiring -= old.expire_at_ms != 0
+                self.state.has_new_counts = True
+                database.hot[hash(key) & SHARD_MASK][key] = ABSENT
+            elif not self._change_value(database, key, old, change):
+                return False
+        except Exception as failure:
+            raise PartlyApplied from failure
         if key not in database.changed:
             self.state.note_change(database, key)
         if key in database.awaited:

@@ -28,6 +28,7 @@ from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
 from meridian_resp.server.conditions import Conditions, has_writes, needs_map, needs_memory
+from meridian_resp.server.faults import report_fault
 from meridian_resp.server.no_touch import run_without_touch
 from meridian_resp.session.outcomes import (
     Later,
@@ -626,7 +627,7 @@ class Dispatcher:
             self.accounting.read_failures += 1
             self.accounting.last_read_failure = str(failure)
             return self.accounting.count_error(f"ERR storage can't be read: {failure}")
-        logger.error("%s: a fault in the server", runnable.name, exc_info=failure)
+        report_fault(failure, runnable.name)
         kind = type(failure).__name__
         return self.accounting.count_error(
             f"ERR internal error ({kind}), the command changed nothing"

@@ -8,7 +8,6 @@ reset or killed, its slices are dropped and its task is cancelled.
 from __future__ import annotations
 
 import gc
-import logging
 import time
 from collections import deque
 from collections.abc import Callable, Generator
@@ -20,6 +19,7 @@ import trio
 
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import error
+from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, RunAgain, Slices
 from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from meridian_resp.server.output import Output
     from meridian_resp.session.context import Context
 
-logger = logging.getLogger(__name__)
 
 #: The garbage collector counts containers, not their items. Long work can fill a few lists with a
 #: million items, which the collector would then visit at once. So it is forced to run after
@@ -345,5 +344,5 @@ def _error_of(failure: Exception) -> bytes:
         return error(failure.text)
     if isinstance(failure, StorageError):
         return error(f"ERR {failure}")
-    logger.error("Internal error in a long command", exc_info=failure)
+    report_fault(failure, "a long command")
     return error(f"ERR internal error ({type(failure).__name__})")

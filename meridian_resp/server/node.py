@@ -41,6 +41,7 @@ from meridian_resp.server.collecting import StatisticsSources, collect_statistic
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.dispatch import Dispatcher
 from meridian_resp.server.expiry import Expiry
+from meridian_resp.server.faults import run_ticks
 from meridian_resp.server.io import Io
 from meridian_resp.server.late_replies import LateReplies
 from meridian_resp.server.listeners import Listeners
@@ -380,9 +381,9 @@ class Node:
             nursery.start_soon(self.backups.run)
             nursery.start_soon(self.redis_replicas.run)
             nursery.start_soon(self.primary.run)
-            nursery.start_soon(self.expiry.run)
-            nursery.start_soon(self.value_loading.run)
-            nursery.start_soon(self.beats.run)
+            nursery.start_soon(run_ticks, self.expiry.run)
+            nursery.start_soon(run_ticks, self.value_loading.run)
+            nursery.start_soon(run_ticks, self.beats.run)
             nursery.start_soon(self._sync_on_request)
             if self.serving is not None:
                 nursery.start_soon(self.serving.run)
@@ -390,7 +391,7 @@ class Node:
                 nursery.start_soon(self.functions.store.run, self._map_changed[0])
                 nursery.start_soon(self.search.store.run, self._map_changed[1])
             task_status.started()
-            await self.reactor.run()
+            await run_ticks(self.reactor.run)
 
     async def _sync_on_request(self) -> None:
         """Syncs the log for replies that wait for it although `appendfsync` is not `always`."""

@@ -23,6 +23,7 @@ from cluster.metadata.libraries import CODE_BYTES_MAX
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.keyspace.system_records import Position
+from meridian_resp.server.faults import report_fault
 from meridian_resp.server.replaying import CannotApply, Replaying
 from meridian_resp.server.tls_contexts import load_replica_context
 from meridian_resp.session.outcomes import NotYet
@@ -309,7 +310,7 @@ class PrimaryLink:
         if isinstance(caught, (OSError, StorageError)):
             return CannotApply(f"cannot store the data of the primary: {caught}")
         if not isinstance(caught, (CannotApply, RdbError)):
-            logger.error("Internal error in the link to the primary", exc_info=caught)
+            report_fault(caught, "the link to the primary")
         is_storage = isinstance(caught, CannotApply) and caught.is_storage
         if link.state is LinkState.CONNECTED and not is_storage:
             # The stream cannot continue here. Also after a restart, only a snapshot helps.

@@ -26,6 +26,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.system_records import Position
 from meridian_resp.protocol.replies import bulks, error
 from meridian_resp.server.command_stream import CommandStream, Tick
+from meridian_resp.server.faults import report_fault
 from meridian_resp.session.replies import PendingReply
 from meridian_resp.session.statistics import StreamStatistics
 from meridian_resp.transfer.history import History
@@ -432,7 +433,7 @@ class RedisReplicas:
         except (StorageError, OSError) as failure:
             self._refuse(replica, f"ERR The snapshot has failed: {failure}")
         except Exception as failure:
-            logger.error("Internal error in a snapshot", exc_info=failure)
+            report_fault(failure, "a snapshot")
             self._refuse(replica, f"ERR internal error ({type(failure).__name__})")
         finally:
             if not replica.state.is_online:

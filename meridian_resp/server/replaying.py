@@ -22,6 +22,7 @@ from meridian_resp.commands.transactions import prepare_keys
 from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
 from meridian_resp.keyspace.staging import Staging
+from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys, run_to_end
 from meridian_resp.session.registry import WRITING, Flag
 from meridian_resp.session.session import InternalSession
@@ -350,5 +351,5 @@ def _explained(failure: Exception) -> CannotApply:
         return CannotApply(str(failure))
     if isinstance(failure, StorageError):
         return CannotApply(f"cannot read the data: {failure}")
-    logger.error("Internal error in a command of the primary", exc_info=failure)
+    report_fault(failure, "a command of the primary")
     return CannotApply(f"internal error ({type(failure).__name__})")

@@ -171,7 +171,7 @@ def test_a_fault_in_a_transaction_spoils_only_its_command(
         b"*3\r\n+OK\r\n-ERR internal error (ZeroDivisionError), the command changed nothing\r\n"
         b"+OK\r\n:2\r\n"
     )
-    assert "a fault in the server" in caplog.text
+    assert "Internal error in break" in caplog.text
 
 
 def test_a_fault_in_a_slice_is_an_error_reply(caplog: pytest.LogCaptureFixture) -> None:

@@ -1,0 +1,94 @@
+"""A failed allocation or an interrupted write ends the server, and leaves no part of a command."""
+
+from __future__ import annotations
+
+import os
+import resource
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.harness.server_process import ServerProcess, launch, running
+from tests.harness.simulated_server import request
+
+pytestmark = pytest.mark.process
+
+#: More than the 64 MB of address space that glibc may have reserved for a thread.
+LENGTH = 70 << 20
+#: No flush may free memory during a test.
+OPTIONS = ("--value-size-max-bytes", str(LENGTH), "--memtable-size-mb", "256")
+SET_LONG = b"*3\r\n$3\r\nSET\r\n$3\r\nold\r\n$%d\r\n" % LENGTH
+PLANTED_BUG = """
+from meridian_resp.types.sets.value import Set
+
+def apply(self, change, original=Set.apply):
+    if len(self) == 1:
+        raise ZeroDivisionError
+    return original(self, change)
+
+Set.apply = apply
+"""
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        request(b"RENAME", b"old", b"new"),
+        request(b"EVAL", b"return pcall(redis.call, 'RENAME', 'old', 'new')", b"0"),
+    ],
+    ids=["plain", "script"],
+)
+def test_a_rename_without_memory_loses_no_key(tmp_path: Path, command: bytes) -> None:
+    with running(tmp_path, *OPTIONS, "--appendfsync", "no") as server, server.connect() as client:
+        assert client.ask("EVAL return(1) 0") == b":1"
+        client.socket.sendall(SET_LONG + bytes(LENGTH) + b"\r\n")
+        assert client.reply() == b"+OK"
+        _leave_room(server, 20 << 20)
+        client.socket.sendall(command)
+        reply = client.socket.recv(200)
+        if not reply:
+            assert server.wait_end() == 1
+
+    with running(tmp_path, *OPTIONS) as restarted, restarted.connect() as client:
+        lengths = client.ask("STRLEN old"), client.ask("STRLEN new")
+    assert lengths == (b":%d" % LENGTH, b":0"), reply
+    assert "out of memory" in "".join(server.log)
+
+
+def test_a_server_without_any_memory_does_not_hang(tmp_path: Path) -> None:
+    with running(tmp_path, *OPTIONS) as server, server.connect() as client:
+        assert client.ask("SET key value") == b"+OK"
+        _leave_room(server, 5 << 20)
+        with suppress(ConnectionError):
+            client.socket.sendall(SET_LONG + bytes(LENGTH) + b"\r\n")
+        assert server.wait_end() != 0
+
+    with running(tmp_path, *OPTIONS) as server, server.connect() as client:
+        assert client.ask("GET key") == b"value"
+
+
+def test_a_bug_between_two_effects_loses_no_element(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(PLANTED_BUG)
+    path = os.pathsep.join([str(tmp_path), str(Path(__file__).parents[2])])
+    server = launch(tmp_path / "data", environment={"PYTHONPATH": path})
+    try:
+        server.wait_ready()
+        with server.connect() as client:
+            assert (client.ask("SADD from a b"), client.ask("SADD to c")) == (b":2", b":1")
+            client.send("SMOVE from to a")
+            reply = client.socket.recv(200)
+    finally:
+        server.stop(signal.SIGKILL)
+
+    with running(tmp_path / "data") as restarted, restarted.connect() as client:
+        assert (client.ask("SCARD from"), client.ask("SCARD to"), reply) == (b":2", b":1", b"")
+    assert "ZeroDivisionError" in "".join(server.log)
+
+
+def _leave_room(server: ServerProcess, room_bytes: int) -> None:
+    """Limits the address space of the server, as `ulimit -v` does."""
+    pages = int(Path(f"/proc/{server.process.pid}/statm").read_text().split()[0])
+    limit = pages * resource.getpagesize() + room_bytes
+    resource.prlimit(server.process.pid, resource.RLIMIT_AS, (limit, limit))
