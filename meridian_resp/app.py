@@ -64,7 +64,7 @@ from meridian_resp.workers.worker import Assignment, Worker
 from storage import StorageError
 from storage.engine import Engine
 from storage.filenames import CURRENT, LOCK
-from storage.os_files import OsFileSystem
+from storage.os_files import OsFileSystem, boot_id
 
 logger = logging.getLogger("meridian")
 
@@ -318,7 +318,7 @@ async def _serve(
     _look_for_own_keys(engine, keyspace.undivided, settings.dir)
     options = cluster_options(settings)
     cluster = await open_node(assignment.adjust(options) if assignment else options, io, data)
-    parts = ClusterParts(cluster, cluster.peers, _boot_id())
+    parts = ClusterParts(cluster, cluster.peers, boot_id(settings.dir))
     async with trio.open_nursery() as cluster_nursery:
         node = Node(engine, io, keyspace, settings, table, random.Random(), parts)
         await cluster_nursery.start(cluster.run)
@@ -330,17 +330,6 @@ async def _serve(
         await node.serving.save_clean_stop(engine)
         await cluster.leave()
         cluster_nursery.cancel_scope.cancel()
-
-
-def _boot_id() -> str:
-    """Returns the kernel's boot id.
-
-    If it cannot be read, a random id is returned, so that each crash is treated as a reboot.
-    """
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return os.urandom(16).hex()
 
 
 async def _serve_clients(

@@ -14,7 +14,9 @@ import os
 import sys
 from contextlib import suppress
 from functools import cache
+from glob import glob
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from storage.errors import DirectoryLockedError
@@ -137,6 +139,29 @@ def make_directory(directory: str) -> None:
     os.makedirs(directory, mode=0o750, exist_ok=True)
     for parent in changed:
         sync_directory(parent)
+
+
+def boot_id(directory: str) -> str:
+    """Returns an id that changes when the kernel may have lost unsynced writes to a directory.
+
+    It changes with a reboot, and when an ext4, XFS or Btrfs file system is mounted again. Bind
+    mounts and new containers do not change it. If the kernel's boot id cannot be read, each call
+    returns another id.
+    """
+    try:
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        device = os.stat(directory).st_dev
+    except OSError:
+        return os.urandom(16).hex()
+    # The kernel creates a directory in /sys/fs for each mounted file system, with a new, higher
+    # inode number. Btrfs does not name it after a device, so its newest mount stands for all.
+    block = os.path.realpath(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
+    pattern = f"*/{os.path.basename(block)}" if os.major(device) else "btrfs/*-*"
+    mount = 0
+    for path in glob(f"/sys/fs/{pattern}"):
+        with suppress(OSError):  # just unmounted
+            mount = max(mount, os.stat(path).st_ino)
+    return f"{boot}/{mount}"
 
 
 class OsDirectoryLock:

@@ -259,7 +259,7 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     term: int
     vote: str | None
     boot: str
-    """The kernel's boot id when the replica was last in sync, or `CLEAN`, or `RECOVERING`."""
+    """The boot id when the replica was last in sync, or `CLEAN`, or `RECOVERING`."""
     cluster: str = ""
     """As in `Layout`."""
     floor: tuple[int, int] = (0, 0)

@@ -114,7 +114,7 @@ class Replicator:
         Args:
             name: id of this node.
             records: the newest journal record of each group.
-            boot: id of this boot of the machine, as the kernel gives it.
+            boot: changes when unsynced writes may have been lost; see `os_files.boot_id`.
             on_background_work: wakes the task that transfers snapshots.
 
         Raises:

@@ -150,7 +150,7 @@ class Replicas:
     """The replication core of a node, and the partitions that it serves.
 
     Args:
-        boot: id of this boot of the machine.
+        boot: see `os_files.boot_id`.
 
     Attributes:
         map: the cluster map that the core has.

@@ -73,7 +73,7 @@ class PeerIo(Protocol):
 
 @frozen
 class ClusterParts:
-    """The parts that only a cluster node has. `boot` is the kernel's boot id."""
+    """The parts that only a cluster node has. `boot` is from `os_files.boot_id`."""
 
     port: ClusterPort
     peers: PeerIo
