@@ -222,6 +222,9 @@ async def run(
         finally:
             io.close()
         storage_nursery.cancel_scope.cancel()
+    if engine.synced_offset < engine.appended_offset:
+        logger.critical("Stopped without syncing the log: the last writes may be lost")
+        return 1
     logger.info("The log is synced and closed. Bye.")
     return 0
 

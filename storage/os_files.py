@@ -2,17 +2,24 @@
 
 Writes are `pwrite` at an explicit position, so a failed write needs no seek. `sync` is
 `fdatasync`, which also makes a new file length durable. The directory lock is `flock` on a file
-that contains the process id of its owner. It ends with the process.
+that contains the process id of its owner, and on the directory itself, in case that file is
+removed. It ends with the process.
+
+A locked directory may still be moved, removed or replaced. A restart would not find later writes,
+and new files could overwrite those of another server. So changes of names fail from then on, and
+`sync` fails within a second.
 """
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import logging
 import mmap
 import os
 import sys
-from contextlib import suppress
+import time
+from contextlib import ExitStack, suppress
 from functools import cache
 from glob import glob
 from importlib import import_module
@@ -29,17 +36,22 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _MODE = 0o640
+#: Not each `sync` checks the directory: after a system call, its thread must wait for the reactor.
+_CHECK_INTERVAL_S = 1.0
 
 
 class OsFile:
     """A file open for reading and writing. `storage.files.File` documents the methods."""
 
-    __slots__ = ("_descriptor", "name", "position")
+    __slots__ = ("_descriptor", "_lock", "name", "position")
 
-    def __init__(self, name: str, descriptor: int, position: int) -> None:
+    def __init__(
+        self, name: str, descriptor: int, position: int, lock: OsDirectoryLock | None
+    ) -> None:
         self.name = name
         self.position = position
         self._descriptor = descriptor
+        self._lock = lock
 
     def append(self, data: bytes) -> None:
         written = os.pwrite(self._descriptor, data, self.position)
@@ -72,6 +84,8 @@ class OsFile:
 
     def sync(self) -> None:
         os.fdatasync(self._descriptor)
+        if self._lock is not None and time.monotonic() >= self._lock.check_at_s:
+            self._lock.require_in_place()
 
     def close(self) -> None:
         if self._descriptor >= 0:
@@ -165,13 +179,30 @@ def boot_id(directory: str) -> str:
 
 
 class OsDirectoryLock:
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+    """Owns the descriptors of the lock file and of the directory."""
+
+    def __init__(self, path: str, file: int, directory: int) -> None:
+        self.check_at_s = 0.0
+        self._path = path
+        self._file = file
+        self._directory = directory
+
+    def require_in_place(self) -> None:
+        """Raises OSError if the lock is held, but its path no longer leads to the directory."""
+        if self._directory < 0:
+            return
+        self.check_at_s = 0.0
+        with suppress(FileNotFoundError):
+            if os.path.samestat(os.stat(self._path), os.fstat(self._directory)):
+                self.check_at_s = time.monotonic() + _CHECK_INTERVAL_S
+                return
+        raise OSError(errno.ESTALE, "the data directory was moved or removed", self._path)
 
     def release(self) -> None:
-        if self._descriptor >= 0:
-            descriptor, self._descriptor = self._descriptor, -1
-            os.close(descriptor)
+        if self._directory >= 0:
+            directory, self._directory = self._directory, -1
+            os.close(directory)
+            os.close(self._file)
 
 
 class OsFileSystem:
@@ -182,19 +213,25 @@ class OsFileSystem:
 
     def __init__(self, directory: str) -> None:
         self.directory = os.path.abspath(directory)
+        self._lock: OsDirectoryLock | None = None
         make_directory(self.directory)
 
     def _path(self, name: str) -> str:
         assert "/" not in name, name
         return os.path.join(self.directory, name)
 
+    def _path_to_change(self, name: str) -> str:
+        if self._lock is not None:
+            self._lock.require_in_place()
+        return self._path(name)
+
     def create(self, name: str) -> OsFile:
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        return OsFile(name, os.open(self._path(name), flags, _MODE), 0)
+        return OsFile(name, os.open(self._path_to_change(name), flags, _MODE), 0, self._lock)
 
     def open_append(self, name: str) -> OsFile:
-        descriptor = os.open(self._path(name), os.O_RDWR | os.O_CLOEXEC)
-        return OsFile(name, descriptor, os.fstat(descriptor).st_size)
+        descriptor = os.open(self._path_to_change(name), os.O_RDWR | os.O_CLOEXEC)
+        return OsFile(name, descriptor, os.fstat(descriptor).st_size, self._lock)
 
     def map(self, name: str) -> Mapped:
         _catch_bus_errors()
@@ -225,10 +262,10 @@ class OsFileSystem:
         return os.stat(self._path(name)).st_size
 
     def rename(self, source: str, target: str) -> None:
-        os.rename(self._path(source), self._path(target))
+        os.rename(self._path_to_change(source), self._path(target))
 
     def unlink(self, name: str) -> None:
-        os.unlink(self._path(name))
+        os.unlink(self._path_to_change(name))
 
     def sync_dir(self) -> None:
         sync_directory(self.directory)
@@ -244,15 +281,25 @@ class OsFileSystem:
 
         Raises:
             DirectoryLockedError: contains the process id of the owner if it is known.
+            OSError: the file cannot be opened, or its file system has no locks.
         """
-        descriptor = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _MODE)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            owner = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
-            os.close(descriptor)
-            raise DirectoryLockedError(self.directory, owner) from error
+        with ExitStack() as on_failure:
+            file = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _MODE)
+            on_failure.callback(os.close, file)
+            directory = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            on_failure.callback(os.close, directory)
+            for descriptor in (file, directory):
+                try:
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                except BlockingIOError as error:
+                    owner = os.pread(file, 32, 0).decode("ascii", "replace").strip()
+                    raise DirectoryLockedError(self.directory, owner) from error
+                except OSError as error:
+                    if descriptor == file:  # not all file systems can lock a directory
+                        raise OSError(error.errno, error.strerror, self._path(name)) from error
+            on_failure.pop_all()
         with suppress(OSError):  # the id is only a hint, and a node must start on a full disk
-            os.ftruncate(descriptor, 0)
-            os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
-        return OsDirectoryLock(descriptor)
+            os.ftruncate(file, 0)
+            os.pwrite(file, b"%d\n" % os.getpid(), 0)
+        self._lock = OsDirectoryLock(self.directory, file, directory)
+        return self._lock

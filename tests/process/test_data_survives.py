@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.cluster_processes import wait_until
 from tests.harness.effort import effort
 from tests.harness.server_process import ServerProcess, running
 from tests.harness.simulated_server import request
@@ -130,3 +131,21 @@ def test_a_disk_that_takes_no_more(tmp_path: Path) -> None:
     with running(tmp_path) as server, server.connect() as wire:
         answers = [wire.ask(f"GET {key}") for key in ("before", "during", "after")]
         assert answers == [b"1", b"$-1", b"1"]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_writes_are_refused_while_the_directory_is_gone(tmp_path: Path, is_replaced: bool) -> None:
+    data, moved = tmp_path / "data", tmp_path / "moved"
+    with running(data) as server, server.connect() as client:
+        assert client.ask("SET before 1") == client.ask("SAVE") == b"+OK"
+        data.rename(moved)
+        if is_replaced:
+            data.mkdir()
+        wait_until(lambda: b"directory was moved" in client.ask("INCR count"), 20, "a refusal")
+        count = client.ask("GET count")
+        assert client.ask("SAVE").startswith(b"-")
+
+        moved.rename(data)  # fails if the server has written to the other directory
+        wait_until(lambda: client.ask("SET after 1") == b"+OK", 20, "writes work again")
+    with running(data) as server, server.connect() as client:
+        assert (client.ask("GET count"), client.ask("EXISTS before after")) == (count, b":2")

@@ -39,6 +39,14 @@ def test_fsynced_writes_survive(volume: Volume) -> None:
         volume.remount()
 
 
+def test_a_stop_without_a_durable_log_is_a_failure(volume: Volume) -> None:
+    with running(volume.directory, "--appendfsync", "no") as server, server.connect() as client:
+        assert client.ask("SET key value") == b"+OK"
+        volume.fail()
+        assert server.stop() == 1
+    assert "The log is synced" not in "".join(server.log)
+
+
 @pytest.mark.extended
 @pytest.mark.timeout(300)
 def test_a_replica_that_lost_writes_without_a_reboot_elects_no_stale_leader(

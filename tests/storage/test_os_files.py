@@ -105,6 +105,26 @@ def test_lock_names_its_holder(tmp_path: Path) -> None:
     files.lock("LOCK").release()
 
 
+def test_removing_the_lock_file_does_not_unlock_the_directory(tmp_path: Path) -> None:
+    lock = OsFileSystem(str(tmp_path)).lock("LOCK")
+    (tmp_path / "LOCK").unlink()
+    with pytest.raises(DirectoryLockedError):
+        OsFileSystem(str(tmp_path)).lock("LOCK")
+    lock.release()
+    OsFileSystem(str(tmp_path)).lock("LOCK").release()
+
+
+def test_a_file_system_without_locks_is_not_reported_as_in_use(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*arguments: object) -> None:
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr("fcntl.flock", fail)
+    with pytest.raises(OSError, match=r"No locks available.*LOCK"):
+        OsFileSystem(str(tmp_path)).lock("LOCK")
+
+
 def test_released_pages_can_still_be_read(tmp_path: Path) -> None:
     files = OsFileSystem(str(tmp_path))
     file = files.create("a")
