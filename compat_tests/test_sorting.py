@@ -145,3 +145,21 @@ def test_the_keys_of_a_call(both: Both) -> None:
         both.do("COMMAND", "GETKEYS", "SORT", "k", *options)
         both.do("COMMAND", "GETKEYSANDFLAGS", "SORT", "k", *options)
     both.do("COMMAND", "GETKEYS", "SORT_RO", "k", "BY", "x")
+
+
+def test_a_zero_byte_ends_the_search_for_special_characters(both: Both) -> None:
+    both.do("RPUSH", "list", 2, 1, 3)
+    for n in (1, 2, 3):
+        both.do("MSET", f"w\0{n}", -n, f"w{n}\0x", -n, f"h{n}\0->f", n, f"h{n}->\0f", n)
+        both.do("HSET", f"h{n}", "f", n, "f\0g", -n, "\0f", -n)
+        both.do("HSET", f"h{n}\0", "f", -n)
+    for pattern in ("w\0*", "w*\0x", "h*\0->f", "h*->\0f", "h*->f\0g", "#\0", "#\0*", "\0"):
+        both.do("SORT", "list", "BY", pattern)
+        both.do("SORT", "list", "GET", pattern)
+
+
+def test_a_pattern_without_a_star_turns_sorting_off_for_good(both: Both) -> None:
+    both.do("RPUSH", "list", 2, 1, 3)
+    both.do("MSET", "w1", 3, "w2", 2, "w3", 1)
+    both.do("SORT", "list", "BY", "nosort", "BY", "w*")
+    both.do("SORT", "list", "BY", "w*", "BY", "nosort")

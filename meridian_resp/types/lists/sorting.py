@@ -120,7 +120,7 @@ def sort(context: Context, arguments: list[bytes]) -> Reply:
 
     # The job cannot lock the keys that BY and GET patterns name. With patterns, a size of 0 makes
     # it store the result at once, without slices.
-    has_patterns = request.patterns or b"*" in (request.by or b"")
+    has_patterns = request.patterns or _has_star(request.by or b"")
     size = 0 if value is None or has_patterns else len(value)
     return store(context, arguments, request.destination, arguments[1:2], size, steps())
 
@@ -154,7 +154,7 @@ def _read_options(context: Context, arguments: list[bytes], *, may_store: bool) 
         index += 1 + len(values)
         if len(values) < VALUES.get(option, 0) or (option == b"STORE" and not may_store):
             raise CommandError(SYNTAX)
-        is_pattern = option == b"GET" or (option == b"BY" and b"*" in values[0])
+        is_pattern = option == b"GET" or (option == b"BY" and _has_star(values[0]))
         if is_pattern and context.settings.cluster_enabled:
             # The keys that a pattern names may be on other nodes.
             raise CommandError(f"ERR {option.decode()} option of SORT denied in cluster mode.")
@@ -172,7 +172,9 @@ def _read_options(context: Context, arguments: list[bytes], *, may_store: bool) 
             case b"STORE":
                 request.destination = values[0]
             case b"BY":
-                request.by = values[0]
+                # As in Redis, a later pattern does not turn sorting on again.
+                if request.by is None or _has_star(request.by):
+                    request.by = values[0]
             case b"GET":
                 request.patterns.append(values[0])
             case _:
@@ -213,7 +215,7 @@ def _sorted_elements(
     if value is None:
         return []
     by, is_text, backwards = request.by, request.is_text, request.is_descending
-    if by is not None and b"*" not in by:
+    if by is not None and not _has_star(by):
         # The elements keep their order. A set has no order, so it is sorted for STORE and for
         # scripts.
         if not isinstance(value, Set):
@@ -260,20 +262,28 @@ def _numbers(texts: Sequence[bytes | None]) -> list[float]:
     return numbers
 
 
+def _has_star(pattern: bytes) -> bool:
+    """As in Redis, `*` and `->` have no special meaning after a zero byte."""
+    return b"*" in pattern.partition(b"\0")[0]
+
+
 def _named_value(context: Context, pattern: bytes, element: bytes) -> bytes | None:
     """Looks up the string or hash field that a BY or GET pattern names for an element.
 
     The element takes the place of the first `*`, and `->` separates a field from the key. The
     pattern `#` is the element itself. None if there is no such value.
     """
-    if pattern == b"#":
+    visible, zero, rest = pattern.partition(b"\0")
+    if visible == b"#":
         return element
-    before, star, after = pattern.partition(b"*")
+    before, star, after = visible.partition(b"*")
     if not star:
         return None
     end, arrow, field = after.partition(b"->")
-    if not field:
-        end, arrow = after, b""
+    if field:
+        field += zero + rest
+    else:
+        end, arrow = after + zero + rest, b""
     key = before + element + end
     live = read(context, key)
     value = live.value if isinstance(live, Entry) else live
