@@ -40,7 +40,7 @@ from meridian_resp.keyspace.collection import Collection, expiry_bytes
 from meridian_resp.keyspace.database import SHARD_MASK, Database, KeyspaceState
 from meridian_resp.keyspace.effects import Effects
 from meridian_resp.keyspace.eviction import Eviction
-from meridian_resp.keyspace.jobs import NotInMemory, Steps
+from meridian_resp.keyspace.jobs import NextTick
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.large_collections import LargeCollections
 from meridian_resp.keyspace.memory_limit import MemoryLimit
@@ -429,11 +429,11 @@ class Keyspace:
         """Starts to count the writes of an EXEC, or of a script outside of one.
 
         Raises:
-            NotInMemory: the batch of this tick is large, so it must run in the next tick.
+            NextTick: the batch of this tick is large, so it must run in the next tick.
         """
         state = self.state
         if state.long_bytes > TICK_BATCH_BYTES_MAX:
-            raise NotInMemory(_no_steps())
+            raise NextTick
         state.written_bytes, state.rewritten_bytes, state.is_counting = 0, None, True
 
     def limit_transaction(self) -> str:
@@ -594,7 +594,3 @@ class Keyspace:
             return
         self._trimmed_at_ms = self.state.now_ms
         self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max)
-
-
-def _no_steps() -> Steps[None]:
-    yield from ()

@@ -90,6 +90,7 @@ class Conditions:
             and not session.is_monitor
             and session.tracking is None
             and not session.is_busy
+            and not session.loads
             and not session.is_no_touch
             and not (session.protocol == 2 and session.is_subscriber)
         )

@@ -21,7 +21,7 @@ from meridian_resp.commands.consistency import refusal_of_level, split_level
 from meridian_resp.commands.tracking import track_read
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.jobs import NotInMemory
+from meridian_resp.keyspace.jobs import NextTick, NotInMemory
 from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
 from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from meridian_resp.protocol.replies import NULL_ARRAY, QUEUED, error
@@ -29,6 +29,7 @@ from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
 from meridian_resp.server.conditions import Conditions, has_writes, needs_map, needs_memory
 from meridian_resp.server.faults import report_fault
+from meridian_resp.server.long_commands import LongCommands, is_starving
 from meridian_resp.server.no_touch import run_without_touch
 from meridian_resp.session.outcomes import (
     Later,
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.routed_commands import RoutedCommands
     from meridian_resp.server.accounting import Accounting
-    from meridian_resp.server.long_commands import LongCommands
     from meridian_resp.server.output import Output
     from meridian_resp.session.context import Context
 
@@ -220,6 +220,7 @@ class Dispatcher:
     def end_long(self, session: Session) -> None:
         """Must be called when a session's long command has ended."""
         session.is_busy = session.is_blocked = session.must_finish = False
+        session.loads = ()
         self._conditions.change_state(session)
 
     def follow_memory(self) -> None:
@@ -278,9 +279,7 @@ class Dispatcher:
         started = time.perf_counter()
         usual, session.consistency = session.consistency, command.level
         try:
-            outcome = runnable.handler(context, command.arguments)
-            if context.effects.pending:
-                self._keyspace.apply()
+            outcome = self._execute(session, runnable, command.arguments)
         except NotInMemory as missing:
             context.effects.clear()
             self._long_commands.load_for_blocked(self.blocked, command, missing)
@@ -289,6 +288,7 @@ class Dispatcher:
             outcome = self.fail(runnable, failure)
         finally:
             session.consistency = usual
+        session.loads = ()
         if isinstance(outcome, WaitForKeys):
             return False
         assert not isinstance(outcome, (Slices, Later)), f"{runnable.name} blocks and is long"
@@ -459,19 +459,15 @@ class Dispatcher:
         context.command = runnable.spec, arguments
         started = time.perf_counter()
         try:
-            if session.is_no_touch:
-                outcome = run_without_touch(context, runnable, arguments)
-            else:
-                outcome = runnable.handler(context, arguments)
-            if context.effects.pending:
-                self._keyspace.apply()
+            outcome = self._execute(session, runnable, arguments)
         except Exception as failure:
             given_up = self.fail(runnable, failure)
             if given_up is None:
-                if session.is_waiting:
-                    raise MustWait from None
-                return self.call(session, runnable, arguments)
+                raise MustWait from None
             outcome = given_up
+        if session.loads:
+            session.loads = ()
+            self._conditions.change_state(session)
         if session.tracking is not None:
             track_read(context, session, runnable.spec, arguments)
         if isinstance(outcome, Slices):
@@ -485,6 +481,28 @@ class Dispatcher:
                 return NULL_ARRAY
             self._block(session, runnable, arguments, outcome)
         return outcome
+
+    def _execute(self, session: Session, runnable: Runnable, arguments: list[bytes]) -> Outcome:
+        """Runs a handler and applies its effects. Raises NotInMemory if the command may wait."""
+        context = self._context
+        while True:
+            try:
+                if session.is_no_touch:
+                    outcome = run_without_touch(context, runnable, arguments)
+                else:
+                    outcome = runnable.handler(context, arguments)
+                if context.effects.pending:
+                    self._keyspace.apply()
+                return outcome
+            except NotInMemory as missing:
+                if not context.server.is_in_transaction and (
+                    isinstance(missing, NextTick)
+                    or not is_starving(session, runnable.spec, arguments)
+                ):
+                    raise
+                context.effects.clear()
+                context.server.finish_now(missing.load)
+                context.enter(session)
 
     def _block(
         self, session: Session, runnable: Runnable, given: list[bytes], wait: WaitForKeys

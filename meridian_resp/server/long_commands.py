@@ -17,7 +17,10 @@ from typing import TYPE_CHECKING, Final, Protocol, Union
 import attrs
 import trio
 
+from meridian_resp.commands.consistency import split_level
+from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.jobs import NextTick
 from meridian_resp.protocol.replies import error
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, RunAgain, Slices
@@ -30,12 +33,15 @@ if TYPE_CHECKING:
     from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
     from meridian_resp.server.output import Output
     from meridian_resp.session.context import Context
+    from meridian_resp.session.registry import CommandSpec
 
 
 #: The garbage collector counts containers, not their items. Long work can fill a few lists with a
 #: million items, which the collector would then visit at once. So it is forced to run after
 #: this many ticks.
 _COLLECTION_PERIOD_TICKS: Final = 4
+#: Loads that a command may wait for in vain, besides one for each of its keys.
+_WASTED_LOADS_MAX: Final = 3
 
 
 class TurnsPort(Protocol):
@@ -124,6 +130,9 @@ class LongCommands:
         load = Load(session, missing.load, missing.job)
         if load.job is not None:
             load.job.waiters.append(load.is_needed)
+        if not isinstance(missing, NextTick):
+            session.loads += (missing.job,)
+            self._context.server.change_state(session)
         self.slices.append((session, load))
 
     def load_for_blocked(
@@ -132,6 +141,7 @@ class LongCommands:
         """Loads data for a command that stays blocked, then makes its keys ready again."""
         if command not in self._loading:
             self._loading.add(command)
+            command.session.loads += (missing.job,)
             load = Load(command.session, missing.load, missing.job, command)
             if load.job is not None:
                 load.job.waiters.append(partial(blocked.is_waiting, command))
@@ -331,6 +341,19 @@ class LongCommands:
     def _end_tracked(self, session: Session) -> None:
         if session.tracking is not None:
             self._context.server.tracking.end_command(session.tracking)
+
+
+def is_starving(session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
+    """Returns whether a command must get its data at once, while other clients wait.
+
+    Between slices, a value can be replaced or evicted, so that the command needs the same load
+    again. A job is stale then. A load without a job gives no such sign, so all of them count.
+    """
+    excess = sum([job is None or job.is_stale for job in session.loads]) - _WASTED_LOADS_MAX
+    if excess <= 0:
+        return False
+    commands = session.queue or [(spec, arguments)]
+    return excess > sum([len(keys_of(one, split_level(given)[1])) for one, given in commands])
 
 
 def _outcome_of(failure: Exception) -> bytes | RunAgain:

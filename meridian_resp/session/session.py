@@ -19,6 +19,7 @@ from meridian_resp.session.replies import LongReply, PendingReply, ReplyQueue
 if TYPE_CHECKING:
     from cluster.replication.group import Group
     from meridian_resp.keyspace.database import Database
+    from meridian_resp.keyspace.jobs import Job
     from meridian_resp.protocol.requests import ProtocolError
     from meridian_resp.session.permissions import Permissions
     from meridian_resp.session.registry import CommandSpec
@@ -181,6 +182,7 @@ class Session:
         "last_command",
         "library_name",
         "library_version",
+        "loads",
         "local_address",
         "must_finish",
         "name",
@@ -310,6 +312,8 @@ class Session:
         self.is_stopped = False
         #: The next command must wait, because of CLIENT PAUSE or data that is being loaded.
         self.is_waiting = False
+        #: The job of each load that the current command has waited for; None for a load without.
+        self.loads: tuple[Job | None, ...] = ()
         #: A command has taken long, so other clients are served before the next such command.
         self.owes_turn = False
 

@@ -186,7 +186,10 @@ class SortedSet(Collection):
             self._order = self._draft.advance(self.scores)
             if self._order is not None:
                 self._draft = None
+            draft = self._draft
             yield
+            if self._draft is not draft:
+                return  # the command runs again, so that dispatch can limit the attempts
 
     def between(self, start: int, stop: int, *, backwards: bool = False) -> Iterable[bytes]:
         """The order keys from one rank to another, which is excluded. Raises NotInMemory."""

@@ -1,0 +1,105 @@
+"""A command that waits for data ends, even if other clients keep making that data useless."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from meridian_resp.keyspace import slices
+from meridian_resp.types.sorted_sets import value as sorted_sets
+from tests.harness.simulated_server import SimulatedServer, line
+
+SCORES = " ".join(f"{n} m{n}" for n in range(1500))
+MEMBERS = " ".join(f"m{n}" for n in range(5000))
+ZADD = f"ZADD k {SCORES}"
+FIRST = b"*1\r\n$2\r\nm0\r\n"
+
+
+def reply_during(server: SimulatedServer, commands: list[str], writes: list[str]) -> bytes:
+    """Returns the replies to commands while another client repeats a transaction in each tick."""
+    reader, writer = server.connect(), server.connect()
+    reader.send(b"".join(map(line, [*commands, "PING"])))
+    transaction, received = b"".join(map(line, ["MULTI", *writes, "EXEC"])), b""
+    for _ in range(300):
+        if not writer.connection.waiting:
+            writer.send(transaction)
+        server.tick()
+        writer.take()
+        received += reader.take()
+        if received.endswith(b"+PONG\r\n"):
+            assert server.session(reader).is_plain
+            return received.removesuffix(b"+PONG\r\n")
+    pytest.fail("the command starves")
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["ZRANGE k 0 0"],
+        ["MULTI", "ZRANGE k 0 0", "EXEC"],
+        ["EVAL return(redis.call('ZRANGE',KEYS[1],0,0)) 1 k"],
+    ],
+)
+def test_a_sorted_set_that_is_replaced_all_the_time(commands: list[str]) -> None:
+    server = SimulatedServer().open()
+    server.ask(server.connect(), ZADD)
+    assert reply_during(server, commands, ["DEL k", ZADD]).endswith(FIRST)
+
+
+def test_a_sorted_set_whose_scores_change_all_the_time() -> None:
+    server = SimulatedServer().open()
+    server.ask(server.connect(), ZADD)
+    others = " ".join(f"7 m{n}" for n in range(500))
+    assert reply_during(server, ["ZRANGE k 0 0"], [f"ZADD k {others}", ZADD]) == FIRST
+
+
+def test_a_blocked_client_of_a_sorted_set_that_is_replaced_all_the_time() -> None:
+    reply = reply_during(SimulatedServer().open(), ["BZPOPMIN k 0"], ["DEL k", ZADD])
+    assert reply == line("k m0 0")
+
+
+def test_a_scan_of_a_set_that_is_replaced_all_the_time() -> None:
+    server = SimulatedServer().open()
+    server.ask(server.connect(), "SADD k " + MEMBERS)
+    assert reply_during(server, ["SSCAN k 0"], ["DEL k", "SADD k " + MEMBERS]).startswith(b"*2")
+
+
+def test_a_load_that_is_cancelled_all_the_time() -> None:
+    server = SimulatedServer().open()
+    server.ask(server.connect(), ZADD)
+    server.node.keyspace.databases[0].forget(b"k")
+    assert reply_during(server, ["ZRANGE k 0 0"], ["SWAPDB 0 1"] * 2) == FIRST
+
+
+def test_a_value_that_is_evicted_in_each_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_sets, "_ORDERED_AT_ONCE_MAX", 1)
+    server = SimulatedServer().open()
+    server.node.keyspace.cache_bytes_max = 1
+    server.ask(server.connect(), "ZADD k 0 m0 1 m1")
+    assert reply_during(server, ["ZRANGE k 0 0"], []) == FIRST
+
+
+def test_a_transaction_with_many_keys_is_still_prepared_in_slices() -> None:
+    def ticks_for(count: int) -> int:
+        server = SimulatedServer().open()
+        client = server.connect()
+        for n in range(count):
+            server.ask(client, f"ZADD k{n} {SCORES}")
+        server.ask(client, "MULTI", *[f"ZRANGE k{n} 0 0" for n in range(count)])
+        client.send(line("EXEC"))
+        return server.step()
+
+    assert ticks_for(20) >= 20 * (ticks_for(1) - 1)
+
+
+def test_a_script_loads_any_number_of_collections(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slices, "SLICE_ELEMENTS", 1)
+    server = SimulatedServer().open()
+    client = server.connect()
+    keys = [f"k{n}" for n in range(sys.getrecursionlimit())]
+    for key in keys:
+        server.ask(client, f"SADD {key} a b {'c' * 1100}")
+        server.node.keyspace.databases[0].forget(key.encode())
+    script = "EVAL return(redis.call('SUNIONSTORE','all',unpack(ARGV))) 0 "
+    assert server.ask(client, script + " ".join(keys)) == b":3\r\n"
