@@ -14,7 +14,8 @@ from sortedcontainers import SortedList
 
 from storage.keys import PREFIX_BYTES, TERMINATOR, owner_of
 
-_STEP_KEYS = 250
+#: Keys that `sort_step` sorts.
+STEP_KEYS = 250
 _SCAN_KEYS = 128
 
 
@@ -28,10 +29,10 @@ class _SortedKeys:
         self._sorted: SortedList[bytes] = SortedList()
 
     def sort_step(self) -> bool:
-        if len(self.unsorted) <= (_STEP_KEYS if self._sorted else 4 * _STEP_KEYS):
+        if len(self.unsorted) <= (STEP_KEYS if self._sorted else 4 * STEP_KEYS):
             return False
-        self._sorted.update(self.unsorted[-_STEP_KEYS:])
-        del self.unsorted[-_STEP_KEYS:]
+        self._sorted.update(self.unsorted[-STEP_KEYS:])
+        del self.unsorted[-STEP_KEYS:]
         return True
 
     def between(self, start: bytes, end: bytes) -> Iterator[bytes]:

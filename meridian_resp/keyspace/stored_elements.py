@@ -18,6 +18,7 @@ from sortedcontainers import SortedDict
 
 from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps, finish
 from storage.errors import CorruptionError
+from storage.key_order import STEP_KEYS
 from storage.keys import element_prefix
 from storage.read_view import merge_newest
 from storage.records import HEADER_BYTES, Record, RecordType, encode_record, encode_tombstone
@@ -43,6 +44,8 @@ _SURPLUS_MAX = 64
 _RESTARTS_MAX: Final = 3
 #: `keep_sorted` sorts the memtables again after this many changes.
 _UNSORTED_MAX: Final = 250
+#: Enough for two million elements. After an eviction, `sorting` no longer sees the writes.
+_SORTING_SLICES_MAX: Final = 8000
 _ELEMENT: Final = int(RecordType.ELEMENT)
 _HEADER: Final = encode_record(Record(0, type=RecordType.ELEMENT))
 _TOMBSTONE: Final = encode_tombstone(0)
@@ -97,6 +100,7 @@ class StoredElements:
         #: The results of the running command's reads.
         self.seen: dict[bytes, bytes | None] = {}
         self._has_waited = False
+        self._written_count = 0
         #: After `keep_sorted`, the number of changes that storage got since the last sort.
         self._unsorted: int | None = None
 
@@ -124,6 +128,7 @@ class StoredElements:
         changes = self._unwritten
         if changes:
             self._written.append(changes)
+            self._written_count += len(changes)
             self._unwritten = {}
         return list(changes.items())
 
@@ -223,8 +228,16 @@ class StoredElements:
     # --- work that takes longer than a slice ---
 
     def sorting(self) -> Steps[None]:
-        """Sorts the elements in the memtables, which the next scan would do at once."""
-        while self._store.prepare_scan(self._prefix):
+        """Sorts the elements in the memtables, which the next scan would do at once.
+
+        A slice also sorts twice as many elements as were written since the last one, to catch up.
+        """
+        seen = self._written_count
+        for _ in range(_SORTING_SLICES_MAX):
+            added, seen = self._written_count - seen, self._written_count
+            for _ in range(1 + 2 * added // STEP_KEYS):
+                if not self._store.prepare_scan(self._prefix):
+                    return
             yield
 
     def keep_sorted(self) -> Steps[None]:

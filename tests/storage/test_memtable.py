@@ -29,7 +29,7 @@ ACTIONS = st.lists(
 
 @given(ACTIONS)
 def test_a_memtable_behaves_like_a_sorted_dict(actions: list[tuple[str, object]]) -> None:
-    with patch.object(key_order, "_STEP_KEYS", 1):
+    with patch.object(key_order, "STEP_KEYS", 1):
         compare_with_a_dict(actions)
 
 

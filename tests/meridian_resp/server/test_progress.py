@@ -103,3 +103,15 @@ def test_a_script_loads_any_number_of_collections(monkeypatch: pytest.MonkeyPatc
         server.node.keyspace.databases[0].forget(key.encode())
     script = "EVAL return(redis.call('SUNIONSTORE','all',unpack(ARGV))) 0 "
     assert server.ask(client, script + " ".join(keys)) == b":3\r\n"
+
+
+def test_a_scan_on_disk_catches_up_with_new_members() -> None:
+    server = SimulatedServer(cache_size_mb=1).open()
+    reader, writer = server.connect(), server.connect()
+    server.ask(writer, "SADD k " + MEMBERS)
+    server.node.keyspace.databases[0].forget(b"k")
+    reader.send(line("SSCAN k 0") * 2)
+    for tick in range(50):
+        writer.send(line("SADD k " + " ".join(f"{tick}:{n}" for n in range(600))))
+        server.tick()
+    assert reader.take().count(b"*2\r\n") == 2

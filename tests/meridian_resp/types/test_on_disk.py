@@ -260,7 +260,7 @@ def test_long_ranges_keep_an_oversized_collection_loaded(
 def test_a_read_does_not_sort_many_new_elements_at_once(
     server: Server, monkeypatch: pytest.MonkeyPatch, adding: str, reading: str
 ) -> None:
-    monkeypatch.setattr(key_order, "_STEP_KEYS", 10)
+    monkeypatch.setattr(key_order, "STEP_KEYS", 10)
     server.reply(*[adding] * 1000)
     for _ in range(2):
         server.pass_s(61)
