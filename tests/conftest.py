@@ -11,12 +11,14 @@ import gc
 import os
 import secrets
 from random import Random
+from typing import NoReturn
 
 import pytest
 import trio
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from meridian_resp.server import faults
 from tests.harness.effort import effort
 
 # No deadline: two processes share two cores, so one slow example says nothing about the code.
@@ -43,6 +45,12 @@ def pytest_configure() -> None:
         settings.load_profile(PROFILE)  # compat_tests/conftest.py may have loaded its own
     # The default of 700 makes simulations spend much of their time in the garbage collector.
     gc.set_threshold(50_000, 20, 20)
+    faults._abort = _fail_test
+
+
+def _fail_test(reason: str, failure: Exception | None = None) -> NoReturn:
+    """A server in this process must not end pytest, which would report nothing."""
+    raise pytest.fail.Exception(f"the server ends: {reason}") from failure
 
 
 def pytest_collection_finish() -> None:
