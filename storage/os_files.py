@@ -178,11 +178,25 @@ def boot_id(directory: str) -> str:
     return f"{boot}/{mount}"
 
 
+def directory_id_of(directory: str | int) -> str:
+    """Returns the device and inode of a path or descriptor. Raises OSError."""
+    status = os.stat(directory)
+    return f"{status.st_dev}:{status.st_ino}"
+
+
+def _require_directory(path: str, directory_id: str) -> None:
+    with suppress(FileNotFoundError):
+        if directory_id_of(path) == directory_id:
+            return
+    raise OSError(errno.ESTALE, "the data directory was moved or removed", path)
+
+
 class OsDirectoryLock:
     """Owns the descriptors of the lock file and of the directory."""
 
     def __init__(self, path: str, file: int, directory: int) -> None:
         self.check_at_s = 0.0
+        self.directory_id = directory_id_of(directory)
         self._path = path
         self._file = file
         self._directory = directory
@@ -192,11 +206,8 @@ class OsDirectoryLock:
         if self._directory < 0:
             return
         self.check_at_s = 0.0
-        with suppress(FileNotFoundError):
-            if os.path.samestat(os.stat(self._path), os.fstat(self._directory)):
-                self.check_at_s = time.monotonic() + _CHECK_INTERVAL_S
-                return
-        raise OSError(errno.ESTALE, "the data directory was moved or removed", self._path)
+        _require_directory(self._path, self.directory_id)
+        self.check_at_s = time.monotonic() + _CHECK_INTERVAL_S
 
     def release(self) -> None:
         if self._directory >= 0:
@@ -211,10 +222,15 @@ class OsFileSystem:
     `storage.files.FileSystem` documents the methods.
     """
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, directory_id: str = "") -> None:
+        """With a `directory_id`, names change only while the path leads to that directory."""
         self.directory = os.path.abspath(directory)
+        self.directory_id = directory_id
         self._lock: OsDirectoryLock | None = None
-        make_directory(self.directory)
+        if directory_id:
+            _require_directory(self.directory, directory_id)
+        else:
+            make_directory(self.directory)
 
     def _path(self, name: str) -> str:
         assert "/" not in name, name
@@ -223,6 +239,8 @@ class OsFileSystem:
     def _path_to_change(self, name: str) -> str:
         if self._lock is not None:
             self._lock.require_in_place()
+        elif self.directory_id:
+            _require_directory(self.directory, self.directory_id)
         return self._path(name)
 
     def create(self, name: str) -> OsFile:
@@ -302,4 +320,5 @@ class OsFileSystem:
             os.ftruncate(file, 0)
             os.pwrite(file, b"%d\n" % os.getpid(), 0)
         self._lock = OsDirectoryLock(self.directory, file, directory)
+        self.directory_id = self._lock.directory_id
         return self._lock

@@ -13,12 +13,14 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING, Protocol
 
 import trio
+from attrs import evolve
 
 from storage.compaction.job import Job, JobResult
 from storage.compaction.pool import WorkerPool
 from storage.compaction.shares import Shares, Throttle
 from storage.compaction.worker import slices
 from storage.errors import WorkerError
+from storage.os_files import OsFileSystem
 
 if TYPE_CHECKING:
     from storage.files import FileSystem
@@ -100,6 +102,7 @@ class WorkerExecutor:
         self.pool = WorkerPool(size)
         self.shares = self.pool.shares
         self.fallbacks = 0
+        self._files = files
         self._own = InProcessExecutor(files, self.shares)
 
     async def serve(
@@ -116,6 +119,8 @@ class WorkerExecutor:
             OSError: the output could not be written.
             ClosedError: the engine is closing.
         """
+        if isinstance(self._files, OsFileSystem):
+            job = evolve(job, directory_id=self._files.directory_id)
         for attempt in range(1, WORKER_ATTEMPTS + 1):
             try:
                 return await self.pool.execute(job)

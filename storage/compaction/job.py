@@ -59,6 +59,7 @@ class FlushJob:
         output_number: file number of the table.
         options: format options of the table.
         now_ms: wall clock, ms since 1970.
+        directory_id: see `OsFileSystem`.
     """
 
     directory: str
@@ -66,6 +67,7 @@ class FlushJob:
     output_number: int
     options: TableOptions
     now_ms: int = 0
+    directory_id: str = ""
 
 
 @frozen
@@ -101,6 +103,7 @@ class CompactionJob:
             and disjoint. Empty for all keys.
         is_digest: the records are hashed instead of written.
         is_snapshot: the outputs are sent to another node. The job has the limits of snapshots.
+        directory_id: see `OsFileSystem`.
     """
 
     directory: str
@@ -120,6 +123,7 @@ class CompactionJob:
     keys: tuple[KeyRange, ...] = ()
     is_digest: bool = False
     is_snapshot: bool = False
+    directory_id: str = ""
 
     def started(self, first_output_number: int, now_ms: int) -> CompactionJob:
         """Returns the job with the values that are known when it starts.

@@ -110,7 +110,7 @@ def run_job(
 
     `nap` is called after every burst with the seconds to sleep; None disables these sleeps.
     """
-    files = OsFileSystem(job.directory)
+    files = OsFileSystem(job.directory, job.directory_id)
     throttle = Throttle(shares, job, time.monotonic())
     pace = Pace(lambda: shares.percent(job), time.process_time(), time.monotonic())
     work = slices(files, job, time.monotonic, time.process_time)

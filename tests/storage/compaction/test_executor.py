@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from pathlib import Path
+from shutil import copytree
 
 import pytest
 import trio
@@ -19,6 +21,7 @@ from storage.compaction.job import (
 from storage.compaction.worker import slices
 from storage.errors import WorkerError
 from storage.options import TableOptions
+from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.segments import write_segment
@@ -78,6 +81,28 @@ async def test_job_runs_here_when_workers_fail_twice(monkeypatch: pytest.MonkeyP
     assert (await executor.run(JOB)).tables == ()
     assert attempts == [JOB] * WORKER_ATTEMPTS
     assert executor.fallbacks == 1
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_workers_write_only_to_the_locked_directory(
+    tmp_path: Path, nursery: trio.Nursery, is_replaced: bool
+) -> None:
+    data, moved = tmp_path / "data", tmp_path / "moved"
+    files, batch = OsFileSystem(str(data)), WriteBatch()
+    lock = files.lock("LOCK")
+    batch.put(b"k", encode_string(1, b"v"))
+    segment = SegmentInput(1, write_segment(files, 1, [batch]))
+    executor = WorkerExecutor(files, 1)
+    await nursery.start(executor.serve)
+    data.rename(moved)
+    if is_replaced:
+        copytree(moved, data)
+    before = set(await trio.Path(tmp_path).rglob("*"))
+
+    with pytest.raises(OSError, match="moved or removed"):
+        await executor.run(FlushJob(str(data), (segment,), 2, TableOptions()))
+    assert set(await trio.Path(tmp_path).rglob("*")) == before
+    lock.release()
 
 
 class Clock:
