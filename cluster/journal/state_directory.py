@@ -27,7 +27,7 @@ from cluster.journal.journal import DIRECTORY_NAME, Journal, newest_content
 from cluster.journal.records import Record, RecordKind
 from storage.errors import CorruptionError
 from storage.files import FileSystem
-from storage.os_files import OsFileSystem, sync_directory
+from storage.os_files import OsFileSystem, directory_id_of, make_directory, sync_directory
 
 
 @frozen
@@ -41,9 +41,10 @@ class OpenedState:
 
 def cluster_files(data_directory: str) -> FileSystem:
     """Returns the directory, and creates it durably if necessary. Raises OSError."""
-    files = OsFileSystem(os.path.join(data_directory, DIRECTORY_NAME))
+    path = os.path.abspath(os.path.join(data_directory, DIRECTORY_NAME))
+    make_directory(path)
     sync_directory(data_directory)  # an earlier start may have crashed before its fsync
-    return files
+    return OsFileSystem(path, directory_id_of(path))
 
 
 def open_state(files: FileSystem, rng: Random) -> OpenedState:

@@ -146,3 +146,13 @@ def test_the_directory_is_made(tmp_path: Path) -> None:
     files = cluster_files(str(tmp_path))
     open_state(files, Random(1))
     assert (tmp_path / "cluster" / "node").read_text().startswith("meridian-node 1\nid ")
+
+
+def test_the_state_in_a_replaced_directory_is_not_overwritten(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    files = cluster_files(str(data))
+    open_state(files, Random(1))
+    data.rename(tmp_path / "moved")
+    open_state(cluster_files(str(data)), Random(2))
+    with pytest.raises(OSError, match="moved or removed"):
+        renew_state(files, [VOTE], Random(3))
