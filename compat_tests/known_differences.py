@@ -302,7 +302,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "repeated-elements",
-        "SRANDMEMBER, HRANDFIELD, ZRANDMEMBER with a negative count",
+        "SRANDMEMBER, HRANDFIELD, ZRANDMEMBER with a negative count; SORT with GET",
         "return a reply of any size",
         "return an error if the reply exceeds proto-max-bulk-len",
         "A short request for a small collection should not take all memory.",

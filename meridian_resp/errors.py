@@ -170,6 +170,10 @@ def append_failed(failure: StorageError) -> str:
     return writes_refused(str(failure))
 
 
+def reply_too_long(limit: int) -> str:
+    return f"ERR The reply would exceed proto-max-bulk-len ({limit} bytes). Ask for fewer elements"
+
+
 def key_too_long(given_bytes: int, bytes_max: int) -> str:
     """Returns the error for a key above `key-size-max-bytes`."""
     return (

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument
-from meridian_resp.errors import CommandError
+from meridian_resp.errors import CommandError, reply_too_long
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import Parts, Reply
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
@@ -63,10 +63,7 @@ def _repeated(
     for element in elements:
         size += len(element)
         if size > limit:
-            raise CommandError(
-                f"ERR The reply would exceed proto-max-bulk-len ({limit} bytes). "
-                "Ask for fewer elements"
-            )
+            raise CommandError(reply_too_long(limit))
         part.append(element)
         if len(part) > SLICE_ELEMENTS or size - joined > _SLICE_BYTES:
             pieces.append(b"".join(part))

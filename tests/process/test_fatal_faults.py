@@ -69,6 +69,15 @@ def test_a_server_without_any_memory_does_not_hang(tmp_path: Path) -> None:
         assert client.ask("GET key") == b"value"
 
 
+def test_a_sort_that_repeats_a_long_value_does_not_end_the_server(tmp_path: Path) -> None:
+    with running(tmp_path) as server, server.connect() as client:
+        assert client.ask(request("SET", "value1", bytes(1_000_000))) == b"+OK"
+        assert client.ask("RPUSH list" + " 1" * 1000) == b":1000"
+        _leave_room(server, 500 << 20)
+        reply = client.ask("SORT_RO list" + " GET value*" * 100)
+        assert reply.startswith(b"-ERR The reply would exceed proto-max-bulk-len")
+
+
 def test_a_bug_between_two_effects_loses_no_element(tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(PLANTED_BUG)
     path = os.pathsep.join([str(tmp_path), str(Path(__file__).parents[2])])

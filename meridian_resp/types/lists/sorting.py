@@ -12,7 +12,7 @@ from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY, READ, integer, word
 from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read
-from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
+from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError, reply_too_long
 from meridian_resp.keyspace.database import string_in
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.kinds import Kind
@@ -202,11 +202,16 @@ def _values(
     found = elements[start : start + request.limit if request.limit >= 0 else None]
     if not request.patterns:
         return list(found)
-    return [
+    values = [
         _named_value(context, pattern, element)
         for element in found
         for pattern in request.patterns
     ]
+    # Patterns can repeat a value so often that allocating the reply would end the server.
+    limit = context.settings.proto_max_bulk_len_bytes
+    if request.destination is None and sum(map(len, filter(None, values))) > limit:
+        raise CommandError(reply_too_long(limit))
+    return values
 
 
 def _sorted_elements(
