@@ -45,6 +45,7 @@ def test_a_rename_without_memory_loses_no_key(tmp_path: Path, command: bytes) ->
         assert client.ask("EVAL return(1) 0") == b":1"
         client.socket.sendall(SET_LONG + bytes(LENGTH) + b"\r\n")
         assert client.reply() == b"+OK"
+        assert client.ask("PING") == b"+PONG"  # the buffers of SET are freed after its reply
         _leave_room(server, 20 << 20)
         client.socket.sendall(command)
         reply = client.socket.recv(200)
