@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.commands import AcceptLoss, SetHome
 from cluster.metadata.loss import describe_loss
 from cluster.metadata.unreported_moves import find_unreported_moves
 from tests.sim.replication.checkers import Checkers
@@ -159,3 +159,30 @@ def test_the_loss_of_unreported_voters_is_not_called_harmless(evidence: str) -> 
     else:  # as after a move that was cancelled too late
         lines = describe_loss(before, "DEF", reports_of(script.processes))
     assert "1 of 1 partitions may have moved to these nodes" in lines[0]
+
+
+@pytest.mark.parametrize("lost", ["BC", "DE", "BCD", "BCDE"])
+def test_a_loss_after_an_unreported_switchover_keeps_one_leader_and_its_writes(lost: str) -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABC", "dc2": "DEF"}, ["BCADEF"]))
+    script = Script(maps=maps)
+    assert script.is_healed()
+    script.stop("A")
+    maps.withholds_moves = True
+    assert maps.apply(SetHome("dc2"))
+    script.run_ticks(seconds=1)
+    assert set(script.group("D").replicas) == set("DEF")
+    for name in "ABC":
+        script.isolate(name)
+    script.write(b"1", need=3)
+    script.start("A")
+    for name in lost:
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.ignored = lost
+    assert maps.apply(find_unreported_moves(maps.newest, lost, reports_of(script.processes)))
+    assert maps.apply(AcceptLoss(tuple(lost), maps.newest.epoch))
+    assert not script.run_ticks(until=lambda: any(map(script.leads, "ABC")), seconds=1)
+    maps.withholds_moves = False
+    script.stalled.clear()
+    assert script.is_healed(), script.find_difference()
+    assert script.values()[0] == {b"k": b"1"}
