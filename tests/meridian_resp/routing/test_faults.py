@@ -108,7 +108,7 @@ def test_mixed_clients_find_drafts_that_compaction_has_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("storage.compaction.merge.DRAFT_MARKER", b"missing")
-    with pytest.raises(AssertionError, match=r"a collection has|wrong"):
+    with pytest.raises(AssertionError, match=r"a collection has|it has \d+ elements|wrong"):
         for seed in range(20):
             run_seed(seed, is_mixed=True)
 
