@@ -126,12 +126,7 @@ def test_a_recovery_continues_from_the_new_voters(new: str, lost: str, is_cancel
     assert set(script.group("D").replicas) == set(new)
     script.isolate("A")
     script.start("A")
-    for name in lost:
-        script.stop(name)
-    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
-    script.checkers.ignored = lost
-    assert maps.apply(find_unreported_moves(maps.newest, lost, reports_of(script.processes)))
-    assert maps.apply(AcceptLoss(tuple(lost), maps.newest.epoch))
+    _stop_and_accept_loss(script, maps, lost)
     script.run_ticks(seconds=1)
     assert not script.leads("A")
     maps.withholds_moves = False
@@ -175,14 +170,18 @@ def test_a_loss_after_an_unreported_switchover_keeps_one_leader_and_its_writes(l
         script.isolate(name)
     script.write(b"1", need=3)
     script.start("A")
+    _stop_and_accept_loss(script, maps, lost)
+    assert not script.run_ticks(until=lambda: any(map(script.leads, "ABC")), seconds=1)
+    maps.withholds_moves = False
+    script.stalled.clear()
+    assert script.is_healed(), script.find_difference()
+    assert script.values()[0] == {b"k": b"1"}
+
+
+def _stop_and_accept_loss(script: Script, maps: DatacenterMaps, lost: str) -> None:
     for name in lost:
         script.stop(name)
     script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
     script.checkers.ignored = lost
     assert maps.apply(find_unreported_moves(maps.newest, lost, reports_of(script.processes)))
     assert maps.apply(AcceptLoss(tuple(lost), maps.newest.epoch))
-    assert not script.run_ticks(until=lambda: any(map(script.leads, "ABC")), seconds=1)
-    maps.withholds_moves = False
-    script.stalled.clear()
-    assert script.is_healed(), script.find_difference()
-    assert script.values()[0] == {b"k": b"1"}
