@@ -64,7 +64,7 @@ from meridian_resp.workers.worker import Assignment, Worker
 from storage import StorageError
 from storage.engine import Engine
 from storage.filenames import CURRENT, LOCK
-from storage.os_files import OsFileSystem, boot_id
+from storage.os_files import OsFileSystem, boot_id, directory_id_of, require_directory
 
 logger = logging.getLogger("meridian")
 
@@ -209,6 +209,8 @@ async def run(
     engine = _engine(settings)
     async with trio.open_nursery() as storage_nursery:
         await storage_nursery.start(engine.run)
+        directory = engine.store.files.directory
+        directory_id = directory_id_of(directory)
         opened = engine.statistics()
         if opened.recovered_batches:
             logger.info(
@@ -221,6 +223,7 @@ async def run(
             await _serve(engine, io, settings, table, supervisor, assignment)
         finally:
             io.close()
+        require_directory(directory, directory_id)
         storage_nursery.cancel_scope.cancel()
     if engine.synced_offset < engine.appended_offset:
         logger.critical("Stopped without syncing the log: the last writes may be lost")

@@ -184,7 +184,8 @@ def directory_id_of(directory: str | int) -> str:
     return f"{status.st_dev}:{status.st_ino}"
 
 
-def _require_directory(path: str, directory_id: str) -> None:
+def require_directory(path: str, directory_id: str) -> None:
+    """Raises OSError unless the path leads to the directory with this id."""
     with suppress(FileNotFoundError):
         if directory_id_of(path) == directory_id:
             return
@@ -206,7 +207,7 @@ class OsDirectoryLock:
         if self._directory < 0:
             return
         self.check_at_s = 0.0
-        _require_directory(self._path, self.directory_id)
+        require_directory(self._path, self.directory_id)
         self.check_at_s = time.monotonic() + _CHECK_INTERVAL_S
 
     def release(self) -> None:
@@ -228,7 +229,7 @@ class OsFileSystem:
         self.directory_id = directory_id
         self._lock: OsDirectoryLock | None = None
         if directory_id:
-            _require_directory(self.directory, directory_id)
+            require_directory(self.directory, directory_id)
         else:
             make_directory(self.directory)
 
@@ -240,7 +241,7 @@ class OsFileSystem:
         if self._lock is not None:
             self._lock.require_in_place()
         elif self.directory_id:
-            _require_directory(self.directory, self.directory_id)
+            require_directory(self.directory, self.directory_id)
         return self._path(name)
 
     def create(self, name: str) -> OsFile:

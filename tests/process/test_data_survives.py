@@ -149,3 +149,11 @@ def test_writes_are_refused_while_the_directory_is_gone(tmp_path: Path, is_repla
         wait_until(lambda: client.ask("SET after 1") == b"+OK", 20, "writes work again")
     with running(data) as server, server.connect() as client:
         assert (client.ask("GET count"), client.ask("EXISTS before after")) == (count, b":2")
+
+
+def test_a_stop_without_the_directory_is_a_failure(tmp_path: Path) -> None:
+    with running(tmp_path / "data") as server, server.connect() as client:
+        assert client.ask("CONSISTENCY LINEARIZABLE SET key value") == b"+OK"
+        (tmp_path / "data").rename(tmp_path / "moved")
+        assert server.stop() == 1
+    assert "The log is synced" not in "".join(server.log)
