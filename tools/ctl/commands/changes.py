@@ -311,6 +311,11 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 " have the newest backup: nodes with a newer one would stay a separate cluster.",
                 {},
             )
+            yield Line(
+                "Keep a second copy of each directory until the cluster is healthy. A node deletes"
+                " partitions that have moved away since, even if no other node has their keys.",
+                {},
+            )
             if not options.yes:
                 _confirm()
             yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")

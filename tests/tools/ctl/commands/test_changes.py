@@ -184,6 +184,7 @@ def test_an_older_copy_is_accepted_for_one_node(capsys: pytest.CaptureFixture[st
     code, lines, _ = ran(told, capsys, "recover", "--yes", "--accept-old-copy", LOST)
     assert (code, lines[-1]) == (0, "done (epoch 8)")
     assert told.asked == [AcceptOldCopies((LOST,))]
+    assert any(line.startswith("Keep a second copy") for line in lines)
     code, _, complaint = ran(told, capsys, "recover", "--accept-old-copy", LOST)
     assert code == 1 and "Repeat the command with --yes" in complaint
 
