@@ -43,6 +43,13 @@ _CALLS_PER_CHECK: Final = 8
 _BULK, _INTEGER, _MINUS, _LINE_FEED = b"$:-\n"
 _LEVELS: Final = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 _CHUNK_NAME: Final = b"@meridian"
+#: Read at import, because another release may be installed before the first script runs.
+_SOURCES: Final = {
+    file.name: file.read_bytes()
+    for directory in (files(__package__), files(__package__) / "libraries")
+    for file in directory.iterdir()
+    if file.name.endswith(".lua")
+}
 OUT_OF_MEMORY: Final = b"ERR The script exceeds the memory limit of scripts (%d MB)" % (
     MEMORY_BYTES_MAX >> 20
 )
@@ -143,10 +150,10 @@ class Interpreter:
         self._null = self._lua.eval(b"newproxy()")
         contents = self._lua.table()
         self._compile, self._load_library, self._run_with, self._run, ok = self._lua.execute(
-            _source("sandbox.lua"),
+            _SOURCES["sandbox.lua"],
             self._functions(),
             self._libraries(contents),
-            self._lua.execute(_source("registration.lua"), name=_CHUNK_NAME),
+            self._lua.execute(_SOURCES["registration.lua"], name=_CHUNK_NAME),
             self._null,
             contents,
             REDIS_VERSION.encode(),
@@ -174,7 +181,7 @@ class Interpreter:
 
     def _libraries(self, contents: object) -> object:
         def load(name: str, *arguments: object) -> object:
-            source = _source(f"libraries/{name}.lua")
+            source = _SOURCES[f"{name}.lua"]
             return self._lua.execute(source, *arguments, name=_CHUNK_NAME)
 
         guarded, floats = load("guarded"), load("floats")
@@ -377,10 +384,6 @@ class Interpreter:
 def _refuse_attribute(owner: object, name: object, is_setting: bool) -> NoReturn:
     """Prevents access to attributes of Python objects. Raises AttributeError."""
     raise AttributeError(name)
-
-
-def _source(name: str) -> bytes:
-    return files(__package__).joinpath(name).read_bytes()
 
 
 def _version_number() -> int:

@@ -1,6 +1,6 @@
 """Messages between the serving process and a worker, over the worker's stdin and stdout.
 
-    greeting := "meridian-worker " version newline          (worker, once)
+    greeting := "meridian " build newline                   (worker, once)
     message  := length u32 | kind u8 | body                 (length of kind and body)
     kind     := 1 job | 2 result | 3 corruption | 4 system error | 5 failure | 128 leaving
 
@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import enum
 import struct
+import zlib
+from pathlib import Path
 
 from storage.codec import decode_blob, decode_varint, encode_blob, encode_varint
 from storage.errors import CorruptionError, StorageError, WorkerError
 
-GREETING = b"meridian-worker 4\n"
 LEAVING = 0x80
 MESSAGE_BYTES_MAX = 64 << 20
 
@@ -30,6 +31,18 @@ class Kind(enum.IntEnum):
     CORRUPTION = 3
     SYSTEM_ERROR = 4
     FAILURE = 5
+
+
+def read_greeting() -> bytes:
+    """Returns the greeting of the installed build, with a checksum of this package's sources.
+
+    Another release can be installed while a server runs. Its workers could misread jobs, or write
+    tables that the server cannot read. The greeting has the same length in all builds.
+    """
+    build = 0
+    for source in sorted(Path(__file__).parents[1].rglob("[!.]*.py")):
+        build = zlib.crc32(source.read_bytes(), build)
+    return b"meridian %08x\n" % build
 
 
 def encode_message(kind: Kind, body: bytes, *, leaving: bool = False) -> bytes:

@@ -5,8 +5,8 @@ all that it needs: names, numbers, options and the key ranges of other tables. T
 metadata of the written tables. From it, the serving process makes the manifest edit
 (`CompactionJob.edit`).
 
-Jobs and results are sent as MessagePack. Only processes of one build exchange them; the version is
-in the worker's greeting (frames.py).
+Jobs and results are sent as MessagePack. Only processes of one build exchange them; the worker's
+greeting identifies its build (frames.py).
 """
 
 from __future__ import annotations

@@ -21,17 +21,19 @@ import trio
 from attrs import define, field, frozen
 
 from storage.compaction.frames import (
-    GREETING,
     HEAD_BYTES,
     Kind,
     decode_error,
     decode_head,
     encode_message,
+    read_greeting,
 )
 from storage.compaction.job import Job, JobResult, decode_result, encode_job
 from storage.compaction.shares import Shares
 from storage.errors import ClosedError, StorageError, WorkerError
 
+#: Read at import, so it describes the code that this process runs.
+GREETING = read_greeting()
 START_TIMEOUT_S = 30.0
 JOBS_WAITING_MAX = 64
 _WORKER_PACKAGES = (
@@ -208,12 +210,15 @@ class WorkerPool:
     async def _start(self) -> _Worker:
         """Starts a process and waits for its greeting. A process that fails to start is killed."""
         with trio.CancelScope(shield=True):  # otherwise the process could start and be lost
-            process = await trio.lowlevel.open_process(
-                self._command or worker_command(self.shares.descriptor),
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                pass_fds=(self.shares.descriptor,),
-            )
+            try:
+                process = await trio.lowlevel.open_process(
+                    self._command or worker_command(self.shares.descriptor),
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    pass_fds=(self.shares.descriptor,),
+                )
+            except OSError as error:  # Python was removed, or the limit of processes is reached
+                raise WorkerError("start", str(error)) from error
         worker = _Worker(process)
         self._processes_started += 1
         self._pids.add(process.pid)
@@ -261,7 +266,11 @@ class _Worker:
         """Waits for the greeting."""
         greeting = await self._read(len(GREETING), "start")
         if greeting != GREETING:
-            raise WorkerError("start", f"the worker greeted with {greeting!r}")
+            raise WorkerError(
+                "start",
+                f"the worker greeted with {greeting!r}, so another build of Meridian is "
+                "installed. Restart the server. Until then it writes its tables without workers",
+            )
         self.is_usable = True
 
     async def perform(self, job: Job) -> JobResult:

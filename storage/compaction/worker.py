@@ -32,12 +32,12 @@ from attrs import evolve
 
 from storage.compaction.flush import flush
 from storage.compaction.frames import (
-    GREETING,
     HEAD_BYTES,
     Kind,
     decode_head,
     encode_error,
     encode_message,
+    read_greeting,
 )
 from storage.compaction.job import FlushJob, Job, JobResult, decode_job, encode_result
 from storage.compaction.merge import compact
@@ -161,7 +161,7 @@ def main(arguments: Sequence[str] = ()) -> int:
             raise ParentGoneError
 
     try:
-        _write(output, GREETING)
+        _write(output, read_greeting())  # after all imports, which an installation may overlap
         while True:
             head = _read(HEAD_BYTES)
             if head is None:

@@ -205,15 +205,15 @@ async def test_stopping_leaves_no_process(tmp_path):
 
 async def test_a_worker_that_does_not_start_properly_fails_the_job(tmp_path):
     job = flush_job(tmp_path)
-    for command, error in (
-        (["/nonexistent/python"], FileNotFoundError),
-        ([sys.executable, "-c", "pass"], WorkerError),
-        ([sys.executable, "-c", "print('x' * 100)"], WorkerError),
+    for command in (
+        ["/nonexistent/python"],
+        [sys.executable, "-c", "pass"],
+        [sys.executable, "-c", "print('x' * 100)"],
     ):
         pool = WorkerPool(1, command)
         async with trio.open_nursery() as nursery:
             await nursery.start(pool.run)
-            with pytest.raises(error):
+            with pytest.raises(WorkerError):  # after which the server runs the job itself
                 await pool.execute(job)
             assert pool.pids == frozenset()
             nursery.cancel_scope.cancel()

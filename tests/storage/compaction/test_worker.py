@@ -10,7 +10,6 @@ import pytest
 from attrs import evolve
 
 from storage.compaction.frames import (
-    GREETING,
     HEAD_BYTES,
     Kind,
     decode_error,
@@ -18,7 +17,7 @@ from storage.compaction.frames import (
     encode_message,
 )
 from storage.compaction.job import FlushJob, SegmentInput, decode_result, encode_job
-from storage.compaction.pool import worker_command
+from storage.compaction.pool import GREETING, worker_command
 from storage.compaction.shares import WHOLE_PERCENT, Shares
 from storage.compaction.worker import (
     BURST_S,
