@@ -5,7 +5,7 @@
     MANIFEST_0000000003       the log of version edits
     CURRENT                   the name of the current manifest, one line
     LOCK                      locked (flock) by the process that has the directory open
-    *.tmp                     an incomplete file; removed at recovery
+    NAME.tmp                  an incomplete file with one of these names; removed at recovery
 
 Segments, tables and manifests are numbered separately. Segment numbers have no gaps. Numbers have
 at least ten digits, so names sort like numbers.
@@ -18,6 +18,8 @@ import re
 
 CURRENT = "CURRENT"
 LOCK = "LOCK"
+#: Marks the directory of a backup, which is not a data directory.
+BACKUP_MANIFEST = "backup.manifest"
 
 
 class FileKind(enum.Enum):
@@ -61,7 +63,7 @@ def parse_name(name: str) -> tuple[FileKind, int] | None:
     if name == LOCK:
         return FileKind.LOCK, 0
     if name.endswith(".tmp"):
-        return FileKind.TEMPORARY, 0
+        return (FileKind.TEMPORARY, 0) if parse_name(name.removesuffix(".tmp")) else None
     match = _NUMBERED.fullmatch(name)
     if match is None:
         return None

@@ -187,5 +187,5 @@ class FlushedSegments:
         stamp = time.strftime(_TIME_FORMAT, time.gmtime(oldest_s))
         for name in archive.names():
             written = name.removesuffix(SUFFIX).rpartition("_")[2]
-            if name.endswith(SUFFIX) and written < stamp:
+            if ARCHIVED_NAME.fullmatch(name) and written < stamp:
                 archive.unlink(name)

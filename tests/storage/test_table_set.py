@@ -72,9 +72,10 @@ def test_orphans_are_removed() -> None:
     build(files, 7, [b"a"])
     files.create("CURRENT.tmp")
     files.create("notes.txt")
+    files.create("notes.tmp")
     tables.remove_orphans()
     assert {table_name(7), "CURRENT.tmp"}.isdisjoint(files.names())
-    assert {"notes.txt", "CURRENT"} <= set(files.names())
+    assert {"notes.txt", "notes.tmp", "CURRENT"} <= set(files.names())
 
 
 def test_no_file_number_is_used_twice() -> None:

@@ -78,8 +78,10 @@ async def test_old_copies_are_removed() -> None:
     for day in days.values():
         directory.archive.create(f"segment_0000000001_{day}T000000Z.wal.gz")
     directory.archive.create("notes.txt")
+    directory.archive.create("000001.wal.gz")  # of another program
     await directory.flushed.step()
     assert directory.archive.names() == [
+        "000001.wal.gz",
         "notes.txt",
         f"segment_0000000001_{days[6]}T000000Z.wal.gz",
         "segment_0000000001_20260101T000000Z.wal.gz",
