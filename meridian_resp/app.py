@@ -63,8 +63,9 @@ from meridian_resp.workers.main_process import MainProcess
 from meridian_resp.workers.worker import Assignment, Worker
 from storage import StorageError
 from storage.engine import Engine
-from storage.filenames import CURRENT, LOCK
+from storage.filenames import BACKUP_MANIFEST, CURRENT, LOCK
 from storage.os_files import OsFileSystem, boot_id, directory_id_of, require_directory
+from storage.wal.archive import ARCHIVED_NAME
 
 logger = logging.getLogger("meridian")
 
@@ -150,6 +151,7 @@ async def run_workers(settings: Settings, log: Log, supervisor: Supervisor) -> i
     _introduce(settings)
     if not workers_in(settings.dir):
         _look_for_redis_files(settings.dir)
+        _look_for_backups(settings.dir)
     with contextlib.ExitStack() as cleanup:
         cleanup.callback(OsFileSystem(settings.dir).lock(LOCK).release)
         require_complete(settings.dir, settings.workers)
@@ -236,10 +238,11 @@ def _engine(settings: Settings) -> Engine:
     """Returns the storage engine, which is not open yet.
 
     Raises:
-        OSError: a directory cannot be created, has only data of a Redis server, or has lost its
-            data.
+        OSError: a directory cannot be created, has only a backup or data of a Redis server, or has
+            lost its data.
     """
     _look_for_redis_files(settings.dir)
+    _look_for_backups(settings.dir)
     _look_for_lost_data(settings.dir)
     require_no_workers(settings.dir)
     try:
@@ -265,6 +268,25 @@ def _look_for_redis_files(directory: str) -> None:
         " another directory (option dir), then copy the keys with `meridian-ctl import FILE.rdb`."
         " See docs/moving-from-redis.md"
     )
+
+
+def _look_for_backups(directory: str) -> None:
+    """Raises OSError if the directory is a backup or an archive: the server would start empty."""
+    names = os.listdir(directory) if os.path.isdir(directory) else []
+    if CURRENT in names:
+        return
+    if BACKUP_MANIFEST in names:
+        raise OSError(
+            f"{os.path.abspath(directory)} contains a backup, which the server does not load, so"
+            " all keys would be missing. Start it with another directory (option dir), then run"
+            " `meridian-ctl restore`. See docs/backup.md"
+        )
+    if any(map(ARCHIVED_NAME.fullmatch, names)):
+        raise OSError(
+            f"{os.path.abspath(directory)} contains an archived log, which the server does not"
+            " load, so all keys would be missing. Build a data directory from it with"
+            " `meridian-ctl wal restore`. See docs/point-in-time-recovery.md"
+        )
 
 
 def _look_for_lost_data(directory: str) -> None:

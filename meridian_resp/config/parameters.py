@@ -266,7 +266,8 @@ class Parameters(StorageParameters):
     )
     wal_archive_dir: str = path(
         "wal-archive-dir", "", Section.DURABILITY,
-        "Directory to which full log segments are copied, compressed with gzip; none if empty.",
+        "Directory to which full log segments are copied, compressed with gzip; none if empty. "
+        "Each server needs its own.",
     )
     wal_archive_retention_days: int = integer(
         "wal-archive-retention-days", 7, 1, 36500, Section.DURABILITY,

@@ -7,6 +7,7 @@ the clock. Connections have the small `Connection` protocol of `session.py`, whi
 
 from __future__ import annotations
 
+import errno
 import os
 import resource
 import select
@@ -192,7 +193,7 @@ def listen_unix(path: str, *, mode: int, backlog: int) -> SocketListener:
     """Listens on a Unix socket, replacing one that a dead process left behind. Raises OSError."""
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        if Path(path).is_socket():
+        if Path(path).is_socket() and _is_abandoned(path):
             os.unlink(path)
         listening.bind(path)
         if mode:
@@ -203,3 +204,10 @@ def listen_unix(path: str, *, mode: int, backlog: int) -> SocketListener:
         listening.close()
         raise
     return SocketListener(listening, keepalive_s=lambda: 0)
+
+
+def _is_abandoned(path: str) -> bool:
+    """Whether a Unix socket has no listener, or belongs to another user and cannot be tested."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.setblocking(False)
+        return probe.connect_ex(path) not in (0, errno.EAGAIN)

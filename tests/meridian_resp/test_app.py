@@ -158,6 +158,24 @@ def test_a_directory_of_redis(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert [path.name for path in tmp_path.iterdir()] == ["dump.rdb"]
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [
+        ("backup.manifest", "meridian-ctl restore"),
+        ("segment_0000000001_20260101T000000Z.wal.gz", "meridian-ctl wal restore"),
+    ],
+)
+def test_a_backup_or_an_archive_is_no_data_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str, advice: str, workers: int
+) -> None:
+    (tmp_path / name).touch()
+    settings = Settings(dir=str(tmp_path), port=free_port(), http_port=0, workers=workers)
+    assert app.main(settings) == 1
+    assert advice in capsys.readouterr().out
+    assert [path.name for path in tmp_path.iterdir()] == [name]
+
+
 def test_a_node_without_its_storage_files_does_not_start(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -137,6 +137,14 @@ def test_unix_sockets(tmp_path: Path) -> None:
     listener.close()
 
 
+def test_the_socket_of_a_running_server_is_not_replaced(tmp_path: Path) -> None:
+    path = str(tmp_path / "meridian.sock")
+    with listen_unix(path, mode=0, backlog=1).listening:
+        for _ in range(4):  # the attempts fill the backlog, as with a busy server
+            with pytest.raises(OSError, match="in use"):
+                listen_unix(path, mode=0, backlog=1).close()
+
+
 def test_a_path_that_cannot_be_listened_on(tmp_path: Path) -> None:
     with pytest.raises(OSError):
         listen_unix(str(tmp_path / "none" / "meridian.sock"), mode=0, backlog=4)

@@ -22,6 +22,7 @@ from meridian_resp.transfer.restored import ElementCheck, checked_value
 from meridian_resp.types import collection_classes
 from storage.codec import checksum
 from storage.errors import CorruptionError
+from storage.filenames import BACKUP_MANIFEST
 from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
 from storage.os_files import sync_directory
@@ -30,7 +31,7 @@ from storage.records import HEADER_BYTES, RecordType, generation_of
 from tools.ctl.output import Failure, Line, quoted, readable
 
 FORMAT: Final = 1
-MANIFEST: Final = "backup.manifest"
+MANIFEST: Final = BACKUP_MANIFEST
 #: The name if keys are damaged, so that no script or older tool takes the backup for complete.
 INCOMPLETE_MANIFEST: Final = "incomplete.manifest"
 PART_SUFFIX: Final = ".part"
