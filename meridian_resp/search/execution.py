@@ -260,12 +260,16 @@ def _load(request: Request, content: Content, row: Row, budget: Budget) -> Steps
     target = row.values if row.content is None else row.content
     for load in request.loads:
         if found := (yield from content.find(load.identifier, load.path, budget)):
-            if excerpt := request.excerpts.get(load.name):
-                found = yield from _excerpts(excerpt, found, budget)
             if not request.is_search and load.name not in request.indexed:
                 row.values[load.name] = _operand(found[0], is_first_element=request.has_arrays)
             if row.content is not None:
-                row.content[load.name] = encode(found) if request.has_arrays else as_text(found[0])
+                excerpt = request.excerpts.get(load.name)
+                if request.has_arrays:
+                    row.content[load.name] = yield from _array_text(found, excerpt, budget)
+                else:
+                    if excerpt:
+                        found = yield from _excerpts(excerpt, found[:1], budget)
+                    row.content[load.name] = as_text(found[0])
             size = len(value) if isinstance(value := target.get(load.name), bytes) else 0
             budget.hold(size)
             if budget.spend(3 + size // 256):
@@ -280,6 +284,19 @@ def _load(request: Request, content: Content, row: Row, budget: Budget) -> Steps
         target.update({n: value for n, value in whole.items() if n not in target and n != hidden})
     if budget.spend(20 + len(content.fields)):
         yield
+
+
+def _array_text(values: list[Json], excerpt: Excerpt | None, budget: Budget) -> Steps[bytes]:
+    """A path can select a value many times, so the text may be far longer than the document."""
+    texts = []
+    for value in values:
+        shown = (yield from _excerpts(excerpt, [value], budget))[0] if excerpt else value
+        texts.append(text := encode(shown))
+        budget.hold(len(text))
+        if budget.spend(1 + len(text) // 256):
+            yield
+    budget.hold(-sum(map(len, texts)))  # the caller counts the result
+    return b"[%b]" % b",".join(texts)
 
 
 def _operand(value: Json, *, is_first_element: bool) -> Value:

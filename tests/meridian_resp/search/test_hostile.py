@@ -16,6 +16,9 @@ from meridian_resp.search.index import Index
 from meridian_resp.search.schema import parse_schema
 from tests.harness.searching import Error, Searcher, vector
 
+#: Selects the same value 400 times.
+REPEATING = "$" + f"[{','.join('0' * 20)}]" * 2
+
 
 @pytest.fixture
 def client() -> Searcher:
@@ -136,6 +139,31 @@ def test_the_positions_of_words_count_towards_the_memory_of_a_query(
     monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 200_000)
     assert client.keys(" | ".join(["(x y)"] * 10), "SLOP", 0) == "d"
     assert "needs more than" in client.keys("x y " * 10, "SLOP", 0)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        f"FT.SEARCH i * RETURN 1 {REPEATING}",
+        "FT.SEARCH i * RETURN 1 t HIGHLIGHT",
+        f"FT.AGGREGATE i * LOAD 1 {REPEATING}",
+    ],
+    ids=["return", "highlight", "load"],
+)
+def test_repeated_values_are_refused_before_they_take_the_memory(
+    query: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = Searcher()
+    client.ask(f"FT.CREATE i ON JSON SCHEMA {REPEATING} AS t TEXT")
+    client.ask(["JSON.SET", "d", "$", json.dumps([["x" * 50_000]])], "FT.INFO i")
+    monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 1 << 20)
+    tracemalloc.start()
+    try:
+        assert "needs more than" in client.ask(f"{query} DIALECT 3")
+        assert client.ask(f"{query} DIALECT 2")[-1][1] == "x" * 50_000
+        assert tracemalloc.get_traced_memory()[1] < 5 << 20
+    finally:
+        tracemalloc.stop()
 
 
 def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
