@@ -45,7 +45,8 @@ class Row(msgspec.Struct, array_like=True, gc=False):
     @property
     def size_bytes(self) -> int:
         values = [*self.values.values(), *(self.content or {}).values()]
-        return ROW_BYTES + len(self.key) + sum(map(value_bytes, values))
+        names = [self.key, *self.values, *(self.content or ())]
+        return ROW_BYTES + sum(map(len, names)) + sum(map(value_bytes, values))
 
 
 class Items(list[bytes | float]):
@@ -116,11 +117,14 @@ def encode_rows(
 ) -> Steps[Parts]:
     """Returns the reply of FT.SEARCH, or without `has_keys` that of FT.AGGREGATE."""
     pieces, piece, count = [b""], bytearray(), 0
+    # Rows can share names and values, so the reply may be far larger than they are.
+    memory = Budget(0, "")
     for row in rows:
         count += has_keys + has_scores + (row.content is not None or not has_keys)
         for encoded in _encoded(row, protocol, has_keys=has_keys, has_scores=has_scores):
             piece += encoded
             if len(piece) >= _PIECE_BYTES:
+                memory.hold(len(piece))
                 pieces.append(bytes(piece))
                 piece.clear()
             if budget.spend(3 + len(encoded) // 1024):

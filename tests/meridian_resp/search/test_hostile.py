@@ -13,6 +13,7 @@ import pytest
 from meridian_resp.search import arguments
 from meridian_resp.search.definitions import Stored
 from meridian_resp.search.index import Index
+from meridian_resp.search.rows import Row
 from meridian_resp.search.schema import parse_schema
 from tests.harness.searching import Error, Searcher, vector
 
@@ -164,6 +165,26 @@ def test_repeated_values_are_refused_before_they_take_the_memory(
         assert tracemalloc.get_traced_memory()[1] < 5 << 20
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "rest",
+    ["GROUPBY 2 l t", f"GROUPBY 1 l APPLY 1 AS {'x' * 100_000}"],
+    ids=["value", "name"],
+)
+def test_a_reply_is_limited_although_its_rows_share_a_text(
+    client: Searcher, rest: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.ask(["HSET", "d", "t", "x" * 100_000, "l", ",".join(map(str, range(50)))])
+    monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 1 << 20)
+    query = f"FT.AGGREGATE i * LOAD 2 l t APPLY split(@l) AS l {rest}".split()
+    assert client.ask(query)[:25] == "ERR The result needs more"
+    assert len(client.ask([*query, "LIMIT", 0, 9])) == 10
+
+
+def test_the_size_of_a_row_includes_the_names_of_its_values() -> None:
+    """A leader sends them to the client's node with each row."""
+    assert Row(b"d", 0.0, {b"a" * 5000: 1.0}, {b"b" * 5000: None}).size_bytes > 10_000
 
 
 def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
