@@ -12,7 +12,7 @@ import attrs
 
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import Steps
-from meridian_resp.search.arguments import Arguments, Budget, shown, unsupported
+from meridian_resp.search.arguments import Arguments, Budget, TooLarge, shown, unsupported
 from meridian_resp.search.expressions import Expression, Value, number_in
 from meridian_resp.search.rows import ROW_BYTES, Items, Ranking, Row, position, value_bytes
 from meridian_resp.search.words import fold_case
@@ -112,11 +112,18 @@ class Arrange:
         if not self.order:
             return rows[self.offset : end]
         ranking, step = Ranking(end), max(_SORTED_AT_ONCE // len(self.order), 1)
+        kept = total_bytes = largest_bytes = 0
         for start in range(0, len(rows), step):
-            ranking.add(
+            entries = [
                 ([position(row.values.get(name), down) for name, down in self.order], at, row)
                 for at, row in enumerate(rows[start : start + step], start)
-            )
+            ]
+            # The keys are copies, also of a text that many rows share.
+            sizes = [sum([value_bytes(key) for _, key in keys]) for keys, _, _ in entries]
+            total_bytes, largest_bytes = total_bytes + sum(sizes), max(largest_bytes, *sizes)
+            kept += ranking.add(entries)
+            if min(total_bytes, kept * largest_bytes) > budget.bytes_max:
+                raise TooLarge
             if budget.spend(4 * _SORTED_AT_ONCE):
                 yield
         ordered = []

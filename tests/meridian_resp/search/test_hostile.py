@@ -187,6 +187,16 @@ def test_the_size_of_a_row_includes_the_names_of_its_values() -> None:
     assert Row(b"d", 0.0, {b"a" * 5000: 1.0}, {b"b" * 5000: None}).size_bytes > 10_000
 
 
+def test_the_keys_of_sorting_are_limited(
+    client: Searcher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.ask(["HSET", "d", "t", "x" * 4000, "l", ",".join(map(str, range(500)))])
+    monkeypatch.setattr(arguments, "RESULT_BYTES_MAX", 1 << 20)
+    query = "FT.AGGREGATE i * LOAD 2 l t APPLY split(@l) AS l GROUPBY 2 l t SORTBY 2 @t DESC"
+    assert "needs more than" in client.ask(f"{query} LIMIT 499 1")
+    assert len(client.ask(f"{query} LIMIT 9 1")) == 2
+
+
 def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
     """FT.SYNDUMP repeats it for each word."""
     assert client.ask(["FT.SYNUPDATE", "i", "g" * 256, "x", "y"]) == "OK"
