@@ -125,6 +125,8 @@ def extract(
         if steps_max:
             budget.renew(steps_max)
         found = yield from content.find(field.identifier, field.path, budget)
+        if len(found) > 1:  # a path can select the same text many times
+            _check_size(key, size + sum(map(_text_bytes, found)))
         try:
             cell = (yield from _cell(schema, field, found, budget)) if found else None
         except (ValueError, OverflowError, struct.error):
@@ -134,11 +136,19 @@ def extract(
         if cell is not None:
             size += _cell_bytes(field, cell)
             length += len(cell.terms) if field.type is Type.TEXT else 0
-        if size > _RECORD_BYTES_MAX:
-            raise CommandError(f"ERR The key {shown(key)} needs over {_RECORD_BYTES_MAX >> 20} MB")
+        _check_size(key, size)
         if budget.spend(6):
             yield
     return Record(key, tuple(cells), content.due_ms, size, length, score)
+
+
+def _check_size(key: bytes, size: int) -> None:
+    if size > _RECORD_BYTES_MAX:
+        raise CommandError(f"ERR The key {shown(key)} needs over {_RECORD_BYTES_MAX >> 20} MB")
+
+
+def _text_bytes(value: Json) -> int:
+    return len(value) if isinstance(value, (bytes, str)) else 0
 
 
 def _check_filter(schema: Schema, key: bytes, content: Content, budget: Budget) -> Steps[str]:
@@ -173,7 +183,8 @@ def _cell_bytes(field: Field, cell: Cell) -> int:
         _CELL_BYTES + len(cell.array) + (len(cell.value) if isinstance(cell.value, bytes) else 0)
     )
     if field.type is Type.TEXT:
-        return size + _WORD_BYTES * len(cell.terms)
+        # Frequent words share their objects, but long ones do not.
+        return size + max(_WORD_BYTES * len(cell.terms), sum(map(len, cell.terms)))
     if field.type in (Type.TAG, Type.VECTOR):
         size += sum(map(len, cell.terms))
     return size + _TERM_BYTES * len(cell.terms) * (3 if field.type is Type.GEO else 1)
@@ -186,7 +197,7 @@ def _cell(schema: Schema, field: Field, found: list[Json], budget: Budget) -> St
     if len(found) == 1 and isinstance(found[0], list) and field.vector is None:
         array, found = encode(found[0]), found[0]
     for value in found:
-        if budget.spend(2):
+        if budget.spend(2 + _text_bytes(value) // BYTES_PER_STEP):
             yield
         if value is None:
             continue

@@ -197,6 +197,33 @@ def test_the_keys_of_sorting_are_limited(
     assert len(client.ask(f"{query} LIMIT 9 1")) == 2
 
 
+def with_repeated_text(text: str, kind: str) -> Searcher:
+    """Returns a client that has sent FT.CREATE. The server has yet to read it."""
+    client = Searcher()
+    client.ask(["JSON.SET", "d", "$", json.dumps([[text]])])
+    client.send(f"FT.CREATE i ON JSON SCHEMA {REPEATING} {kind}")
+    return client
+
+
+def test_an_index_that_repeats_a_large_text_fails_before_it_takes_the_memory() -> None:
+    client = with_repeated_text("x" * 700_000, "TEXT")
+    assert client.server.step() < 20
+    assert "needs over 256 MB" in client.keys("*")
+
+
+@pytest.mark.parametrize("kind", ["TEXT", "TAG SEPARATOR ,", "GEO"])
+def test_an_index_that_repeats_a_text_of_spaces_is_built_in_slices(kind: str) -> None:
+    client = with_repeated_text(" " * 20_000 + "1,2", kind)
+    assert client.server.step() > 30
+    assert client.keys("*") == "d"
+
+
+def test_long_words_count_towards_the_memory_of_an_index() -> None:
+    client = with_repeated_text("x" * 10_000, "TEXT")
+    client.ask("CONFIG SET search-memory-mb 2", "JSON.SET e $ 1")
+    assert client.keys("*").startswith("OOM")
+
+
 def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
     """FT.SYNDUMP repeats it for each word."""
     assert client.ask(["FT.SYNUPDATE", "i", "g" * 256, "x", "y"]) == "OK"
