@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from meridian_resp.errors import CommandError
-from meridian_resp.keyspace.glob import matcher
+from meridian_resp.keyspace.glob import Matcher, matcher
 from meridian_resp.search.points import LATITUDE_MAX, distance_m
 from meridian_resp.search.query import Check, Node, Not, Pattern
 from meridian_resp.search.records import Cell
@@ -20,6 +20,8 @@ _FUZZY_BYTES_MAX: Final = 64
 _BRACKET: Final = re.compile(rb"(\\.)|\[", re.DOTALL)
 _WIDE_LETTER: Final = re.compile(rb"[\x80-\xff][\x80-\xbf]{0,3}")
 _WIDE_LETTERS_MAX: Final = 127
+#: Limit of the length of a term times that of a pattern between its first and last star.
+_SEARCH_COST_MAX: Final = 16 << 20
 
 
 def tagged(field: Field, tags: set[bytes]) -> Node:
@@ -74,15 +76,27 @@ def wildcard(fields: Sequence[Field], pattern: bytes) -> Pattern:
     escaped = _BRACKET.sub(lambda found: found[1] or b"\\[", pattern)
     cost = 2 + len(pattern) // 8
     if b"?" not in pattern or any(field.type is Type.TAG for field in fields):
-        return Pattern(fields, matcher(escaped), cost=cost)
+        return Pattern(fields, _limited_matcher(escaped), cost=cost)
     # The matcher compares bytes, so each letter beyond ASCII becomes one byte.
     letters = dict.fromkeys(_WIDE_LETTER.findall(pattern))
     if len(letters) > _WIDE_LETTERS_MAX:
         raise CommandError(f"ERR A pattern may have {_WIDE_LETTERS_MAX} letters beyond ASCII")
     codes = {letter: bytes([code]) for code, letter in enumerate(letters, 0x80)}
     narrow = partial(_WIDE_LETTER.sub, lambda found: codes.get(found[0], b"\xff"))
-    matches = matcher(narrow(escaped))
+    matches = _limited_matcher(narrow(escaped))
     return Pattern(fields, lambda term: matches(narrow(term)), cost=cost + 2)
+
+
+def _limited_matcher(pattern: bytes) -> Matcher:
+    """A part between stars is tried at each position of a term, which cannot be done in slices."""
+    matches, inner_bytes = matcher(pattern), pattern.rfind(b"*") - pattern.find(b"*")
+
+    def passes(term: bytes) -> bool:
+        if inner_bytes * len(term) > _SEARCH_COST_MAX:
+            raise CommandError("ERR The pattern needs too much work for a long word or tag")
+        return matches(term)
+
+    return passes if inner_bytes else matches
 
 
 def similar(fields: Sequence[Field], word: bytes, edits: int) -> Pattern:

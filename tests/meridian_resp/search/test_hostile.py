@@ -224,6 +224,15 @@ def test_long_words_count_towards_the_memory_of_an_index() -> None:
     assert client.keys("*").startswith("OOM")
 
 
+def test_a_long_pattern_is_not_sought_in_a_long_word() -> None:
+    client = Searcher()
+    client.ask("FT.CREATE i SCHEMA t TEXT g TAG", ["HSET", "d", "t", "x" * 20_000])
+    client.ask(["HSET", "d", "g", "x" * 20_000])
+    for query in ("w'%s'", "@g:{w'%s'}"):
+        assert "too much work" in client.keys(query % f"*{'x?' * 500}y*")
+        assert client.keys(query % f"*{'x?' * 500}") == client.keys(query % "*x?x*") == "d"
+
+
 def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
     """FT.SYNDUMP repeats it for each word."""
     assert client.ask(["FT.SYNUPDATE", "i", "g" * 256, "x", "y"]) == "OK"
