@@ -160,6 +160,8 @@ def _check_filter(schema: Schema, key: bytes, content: Content, budget: Budget) 
         if found := (yield from content.find(field.identifier, field.path, budget)):
             value = float(found[0]) if isinstance(found[0], (int, float)) else as_text(found[0])
             values[name] = number_in(value) if field.type is Type.NUMERIC else value
+            if budget.spend(_text_bytes(value) // 256):
+                yield
     texts = [one for name in schema.filter.names if isinstance(one := values.get(name), bytes)]
     if schema.filter.is_too_large(sum(map(len, texts))):
         return "The values are too large for FILTER"

@@ -233,6 +233,15 @@ def test_a_long_pattern_is_not_sought_in_a_long_word() -> None:
         assert client.keys(query % f"*{'x?' * 500}") == client.keys(query % "*x?x*") == "d"
 
 
+def test_the_values_of_a_filter_are_read_in_slices() -> None:
+    client, names = Searcher(), [f"a{number}" for number in range(100)]
+    client.ask(["JSON.SET", "d", "$", json.dumps(["x" * 100_000])])
+    fields = " ".join([f"$ AS {name} NUMERIC" for name in names])
+    client.send(f"FT.CREATE i ON JSON FILTER @{'+@'.join(names)} SCHEMA {fields}")
+    assert client.server.step() > 20
+    assert client.keys("*") == ""
+
+
 def test_the_name_of_a_group_of_synonyms_is_short(client: Searcher) -> None:
     """FT.SYNDUMP repeats it for each word."""
     assert client.ask(["FT.SYNUPDATE", "i", "g" * 256, "x", "y"]) == "OK"
