@@ -171,12 +171,19 @@ def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
         yield
 
 
-def walk_expiring(database: Database, from_ms: int = 0) -> Generator[None, None, None]:
-    """Indexes, in slices, the keys that expire from `from_ms` on or have expiring fields."""
-    state = database.state
+def walk_expiring(
+    state: KeyspaceState, wanted_id: int, from_ms: int
+) -> Generator[None, None, None]:
+    """Indexes, in slices, the keys that expire from `from_ms` on or have expiring fields.
+
+    `wanted_id` is the keyspace id of a database. SWAPDB may give it to another one meanwhile.
+    """
     start: bytes | None = b""
     while start is not None:
         yield from _prepare(state.store, start)
+        database = next((one for one in state.databases if one.keyspace_id == wanted_id), None)
+        if database is None:
+            return
         scanned = (
             (key, record, part.keyspace_id)
             for part, first, end in database.parts(start, SYSTEM_PREFIX)

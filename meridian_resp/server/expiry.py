@@ -223,6 +223,5 @@ class Expiry:
     def _sweep_all(self) -> Generator[None, None, None]:
         from_ms = self._keyspace.expiry_index.begin_sweep()
         self._keyspace.state.field_index.begin_sweep()
-        for database in self._keyspace.databases:
-            if database.expiring:
-                yield from walk_expiring(database, from_ms)
+        for keyspace_id in [one.keyspace_id for one in self._keyspace.databases if one.expiring]:
+            yield from walk_expiring(self._keyspace.state, keyspace_id, from_ms)

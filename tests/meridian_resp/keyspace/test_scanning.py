@@ -158,7 +158,7 @@ def test_a_walk_pins_no_memtable_between_slices(work: str) -> None:
 
     database.state.store = Watched()
     slices = (
-        walk_expiring(database)
+        walk_expiring(database.state, database.keyspace_id, 0)
         if work == "calendar"
         else walk_in_slices(database, lambda key, kind: None)
     )
@@ -175,7 +175,7 @@ def test_the_expiry_index_can_be_filled_from_storage() -> None:
     store.records[metadata_key(0, b"soon")] = soon
     store.records[metadata_key(1, b"elsewhere")] = soon
     keyspace.expiry_index.take_due(NOW_MS + 10_000, 100)
-    for _ in walk_expiring(database):
+    for _ in walk_expiring(database.state, database.keyspace_id, 0):
         pass
     due = keyspace.expiry_index.take_due(NOW_MS + 10_000, 100)
     assert sorted(due) == [(0, b"over"), (0, b"soon")]

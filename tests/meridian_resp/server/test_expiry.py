@@ -236,3 +236,17 @@ async def test_a_replica_keeps_expired_keys_but_not_their_index(autojump_clock: 
         state.keeps_expired = None
         await trio.sleep(2)
         assert keys_left(server) == 0
+
+
+@pytest.mark.parametrize("index", [0, 1])
+async def test_the_sweep_follows_swapped_databases(autojump_clock: object, index: int) -> None:
+    before = SimulatedServer().open()
+    fill(before, 2000, 5000)
+    before.ask(before.connect(), f"SWAPDB 0 {index}")
+    async with serving(files=before.files.process_clone()) as server:
+        keyspace = server.node.keyspace
+        await trio.sleep(5 * BUSY_S)
+        assert await LiveClient(server.io.connect()).ask("SWAPDB 0 1") == b"+OK\r\n"
+        assert 0 < len(keyspace.expiry_index) < 2000
+        await trio.sleep(10)
+        assert keyspace.counters.expired_keys == 2000
