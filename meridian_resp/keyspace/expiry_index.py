@@ -28,6 +28,7 @@ class ExpiryIndex:
         self._size = 0
         #: The earliest bucket that lacks items.
         self._first_incomplete = _NEVER
+        self._taken: list[tuple[int, int, bytes]] = []
 
     def __len__(self) -> int:
         return self._size
@@ -72,7 +73,18 @@ class ExpiryIndex:
         if not self._buckets:
             return None
         bucket = self._order[0]
-        return bucket, *self._take(bucket, 1)[0]
+        self._taken.append((bucket, *self._take(bucket, 1)[0]))
+        return self._taken[-1]
+
+    def forget_taken(self) -> None:
+        """Makes the calls of `take_first` so far final."""
+        self._taken.clear()
+
+    def restore_taken(self) -> None:
+        """Undoes the calls of `take_first` since `forget_taken`."""
+        while self._taken:
+            bucket, keyspace_id, key = self._taken.pop()
+            self.add(bucket * BUCKET_MS, keyspace_id, key)
 
     def take_due(self, now_ms: int, limit: int) -> list[tuple[int, bytes]]:
         """Removes and returns up to `limit` keys whose bucket has passed."""

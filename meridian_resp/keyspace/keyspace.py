@@ -587,6 +587,7 @@ class Keyspace:
             self.large.free_slice()
         if self.memory_limit.bytes_max:
             self.memory_limit.forget_deleted()
+            self.expiry_index.forget_taken()
         elif (
             0 <= self.state.now_ms - self._trimmed_at_ms < _TRIM_PERIOD_MS
             and self.state.cache_bytes_max - self._eviction.trimmed_bytes > _AMPLE_ROOM_BYTES

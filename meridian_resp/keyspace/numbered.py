@@ -309,6 +309,7 @@ class NumberedDatabases:
                     self._state.on_undone(database, key)
                 if key in database.awaited:
                     self._state.ready[database, key] = None
+        self._state.expiry_index.restore_taken()
         self._restore_counts()
         self._end_tick()
 

@@ -250,3 +250,18 @@ async def test_the_sweep_follows_swapped_databases(autojump_clock: object, index
         assert 0 < len(keyspace.expiry_index) < 2000
         await trio.sleep(10)
         assert keyspace.counters.expired_keys == 2000
+
+
+@pytest.mark.parametrize("write", ["PING", "PERSIST a", "FLUSHALL"])
+async def test_a_key_expires_after_its_eviction_was_undone(
+    autojump_clock: object, write: str
+) -> None:
+    async with serving(transaction_size_max_bytes=1 << 16) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("CONFIG SET maxmemory 100000 maxmemory-policy volatile-ttl")
+        await trio.sleep(1)
+        await client.ask("SET a 1 PX 500")
+        reply = await client.ask(write, "EVAL redis.call('set','k',('x'):rep(2e5)) 0")
+        assert reply.startswith(b"-") and keys_left(server) == 1
+        await trio.sleep(2)
+        assert keys_left(server) == 0
