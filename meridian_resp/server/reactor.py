@@ -168,9 +168,10 @@ class Reactor:
         return [] if self.received else self._io.poll(self._events_max)
 
     def begin_tick(self) -> None:
-        """Sets the time for everything in the tick."""
+        """Sets the time for everything in the tick, and whether it may write."""
         self._turns.started_s = self._io.monotonic()
         self._context.begin_tick(self._io.wall_ms())
+        self._follow_refusal()
         if self._cluster is not None:
             self._cluster.refresh()
 
@@ -181,12 +182,7 @@ class Reactor:
         length_s = self._settings.tick_time_max_us / 1e6
         deadline = started + length_s
         self._context.begin_tick(self._io.wall_ms())
-        refusal = self._engine.refusal
-        # Both must change together. Without `may_log`, a write would change an expired value
-        # instead of replacing it, and be lost with it.
-        self._keyspace.state.may_log = refusal is None
-        if refusal != self._conditions.refusal:
-            self._conditions.set_refusal(refusal)
+        self._follow_refusal()
         turns.pressure_s = self._engine.delay_s()
         if self._cluster is not None:
             events = self._cluster.begin_tick(events)
@@ -219,6 +215,14 @@ class Reactor:
         if self._long_commands.ended:
             self._long_commands.complete_ended(turns)
         self.end_tick()
+
+    def _follow_refusal(self) -> None:
+        refusal = self._engine.refusal
+        # Both must change together. Without `may_log`, a write would change an expired value
+        # instead of replacing it, and be lost with it.
+        self._keyspace.state.may_log = refusal is None
+        if refusal != self._conditions.refusal:
+            self._conditions.set_refusal(refusal)
 
     def _receive(self, events: list[tuple[int, int]]) -> None:
         """Reads each ready socket once, and adds the input to `received`."""

@@ -265,3 +265,19 @@ async def test_a_key_expires_after_its_eviction_was_undone(
         assert reply.startswith(b"-") and keys_left(server) == 1
         await trio.sleep(2)
         assert keys_left(server) == 0
+
+
+@pytest.mark.parametrize("write", ["SET k v PX 500", "HSETEX k PX 500 FIELDS 1 f v"])
+async def test_it_goes_on_if_the_last_command_came_while_the_disk_was_full(
+    autojump_clock: object, write: str
+) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask(write)
+        fault = FailWhile(errno.ENOSPC, lambda operation, name: name.endswith(".wal"))
+        server.files.on_call = fault
+        await trio.sleep(3)
+        assert (await client.ask("SET other v")).startswith(b"-MISCONF")
+        fault.active = False
+        await trio.sleep(10)
+        assert keys_left(server) == 0
