@@ -20,6 +20,7 @@ from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import has_expiring_fields, key_expiry_of, live_of
 from meridian_resp.keyspace.values import is_living
+from storage import StorageError
 from storage.keys import (
     PREFIX_BYTES,
     SLOT_COUNT,
@@ -177,6 +178,7 @@ def walk_expiring(
     """Indexes, in slices, the keys that expire from `from_ms` on or have expiring fields.
 
     `wanted_id` is the keyspace id of a database. SWAPDB may give it to another one meanwhile.
+    After an error of storage, the walk continues with the next slot.
     """
     start: bytes | None = b""
     while start is not None:
@@ -190,19 +192,25 @@ def walk_expiring(
             if part.log is None or part.expiring or part.log.is_estimate
             for key, record in part.scan(first, end)
         )
-        for passed, (key, record, keyspace_id) in enumerate(scanned, 1):
-            is_wanted = record[0] & HAS_EXPIRY and keyspace_id_of(key) == keyspace_id
-            if is_wanted:
-                user_key = user_key_of(key)
-                if has_expiring_fields(record):
-                    state.field_index.add(expiry_of(record) or 0, keyspace_id, user_key)
-                if (expire_at_ms := key_expiry_of(record)) and expire_at_ms >= from_ms:
-                    state.expiry_index.add(expire_at_ms, keyspace_id, user_key)
-            if passed >= SLICE_RECORDS:
-                start = after_prefix(key)
-                break
-        else:
-            start = None
+        key = start
+        try:
+            for passed, (key, record, keyspace_id) in enumerate(scanned, 1):
+                is_wanted = record[0] & HAS_EXPIRY and keyspace_id_of(key) == keyspace_id
+                if is_wanted:
+                    user_key = user_key_of(key)
+                    if has_expiring_fields(record):
+                        state.field_index.add(expiry_of(record) or 0, keyspace_id, user_key)
+                    if (expire_at_ms := key_expiry_of(record)) and expire_at_ms >= from_ms:
+                        state.expiry_index.add(expire_at_ms, keyspace_id, user_key)
+                if passed >= SLICE_RECORDS:
+                    start = after_prefix(key)
+                    break
+            else:
+                start = None
+        except StorageError:  # commands that read this table report the damage
+            start = _slot_bytes(int.from_bytes(key[:2], "big") + 1)
+            if start == SYSTEM_PREFIX:
+                return
         del scanned
         if start is not None:
             yield

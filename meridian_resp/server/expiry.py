@@ -213,9 +213,6 @@ class Expiry:
             next(self._sweep)
         except StopIteration:
             self._sweep = None
-        except StorageError:
-            self._sweep = None  # commands that read this table report the damage
-            keyspace.effects.clear()
         if keyspace.effects.pending:
             keyspace.apply()
         return self._sweep is not None

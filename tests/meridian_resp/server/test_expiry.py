@@ -281,3 +281,17 @@ async def test_it_goes_on_if_the_last_command_came_while_the_disk_was_full(
         fault.active = False
         await trio.sleep(10)
         assert keys_left(server) == 0
+
+
+async def test_the_sweep_goes_on_after_a_damaged_block(autojump_clock: object) -> None:
+    before = SimulatedServer().open()
+    fill(before, 2000, 5000)
+    before.ask(before.connect(), "SELECT 1", "SET foo v PX 5000")
+    await before.compact()
+    files = before.files.process_clone()
+    (name,) = [name for name in files.names() if name.endswith(".sst")]
+    files.open_append(name).write_at(files.size(name) // 4, b"damage")
+    async with serving(files=files) as server:
+        await trio.sleep(60)
+        assert 0 < keys_left(server) < 300
+        assert server.node.keyspace.databases[1].count == 0
