@@ -63,7 +63,7 @@ from meridian_resp.workers.main_process import MainProcess
 from meridian_resp.workers.worker import Assignment, Worker
 from storage import StorageError
 from storage.engine import Engine
-from storage.filenames import BACKUP_MANIFEST, CURRENT, LOCK
+from storage.filenames import BACKUP_MANIFEST, CURRENT, INCOMPLETE_BACKUP_MANIFEST, LOCK
 from storage.os_files import OsFileSystem, boot_id, directory_id_of, require_directory
 from storage.wal.archive import ARCHIVED_NAME
 
@@ -275,7 +275,7 @@ def _look_for_backups(directory: str) -> None:
     names = os.listdir(directory) if os.path.isdir(directory) else []
     if CURRENT in names:
         return
-    if BACKUP_MANIFEST in names:
+    if BACKUP_MANIFEST in names or INCOMPLETE_BACKUP_MANIFEST in names:
         raise OSError(
             f"{os.path.abspath(directory)} contains a backup, which the server does not load, so"
             " all keys would be missing. Start it with another directory (option dir), then run"

@@ -20,6 +20,8 @@ CURRENT = "CURRENT"
 LOCK = "LOCK"
 #: Marks the directory of a backup, which is not a data directory.
 BACKUP_MANIFEST = "backup.manifest"
+#: Takes its place in a backup that lacks damaged keys.
+INCOMPLETE_BACKUP_MANIFEST = "incomplete.manifest"
 
 
 class FileKind(enum.Enum):

@@ -163,6 +163,7 @@ def test_a_directory_of_redis(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     ("name", "advice"),
     [
         ("backup.manifest", "meridian-ctl restore"),
+        ("incomplete.manifest", "meridian-ctl restore"),
         ("segment_0000000001_20260101T000000Z.wal.gz", "meridian-ctl wal restore"),
     ],
 )

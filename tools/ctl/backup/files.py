@@ -22,7 +22,7 @@ from meridian_resp.transfer.restored import ElementCheck, checked_value
 from meridian_resp.types import collection_classes
 from storage.codec import checksum
 from storage.errors import CorruptionError
-from storage.filenames import BACKUP_MANIFEST
+from storage.filenames import BACKUP_MANIFEST, INCOMPLETE_BACKUP_MANIFEST
 from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
 from storage.os_files import sync_directory
@@ -33,7 +33,7 @@ from tools.ctl.output import Failure, Line, quoted, readable
 FORMAT: Final = 1
 MANIFEST: Final = BACKUP_MANIFEST
 #: The name if keys are damaged, so that no script or older tool takes the backup for complete.
-INCOMPLETE_MANIFEST: Final = "incomplete.manifest"
+INCOMPLETE_MANIFEST: Final = INCOMPLETE_BACKUP_MANIFEST
 PART_SUFFIX: Final = ".part"
 DRAFTS: Final = "drafts"
 #: Limit for a backup, and for each of its parts.
