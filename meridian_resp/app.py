@@ -19,6 +19,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import errno
+import fcntl
 import gc
 import logging
 import os
@@ -157,9 +158,10 @@ async def run_workers(settings: Settings, log: Log, supervisor: Supervisor) -> i
         require_complete(settings.dir, settings.workers)
         shared = [(one, False) for one in _listen_on_port(settings, settings.port, "port")]
         shared += [(one, True) for one in _listen_on_port(settings, settings.tls_port, "tls-port")]
+        socket_file = cleanup.enter_context(contextlib.ExitStack())
         if settings.unixsocket:
             shared.append((_listen_on_unix(settings), False))
-            cleanup.callback(_remove, settings.located(settings.unixsocket))
+            socket_file.callback(_remove, settings.located(settings.unixsocket))
         _write_pidfile(settings)
         process = MainProcess(settings, [(one.listening, is_tls) for one, is_tls in shared])
 
@@ -173,6 +175,7 @@ async def run_workers(settings: Settings, log: Log, supervisor: Supervisor) -> i
 
         def on_stop() -> None:
             supervisor.stopping("Stopping the workers")
+            socket_file.close()
             for listener, _ in shared:
                 listener.close()
 
@@ -190,9 +193,16 @@ def _write_pidfile(settings: Settings) -> None:
     if path := settings.located(settings.pidfile):
         try:
             Path(path).write_text(f"{os.getpid()}\n")
-            atexit.register(_remove, path)
+            atexit.register(_remove_pidfile, path)
         except OSError as failure:
             logger.warning("The pidfile cannot be written: %s", _text(failure))
+
+
+def _remove_pidfile(path: str) -> None:
+    """Leaves a file that another server has written meanwhile."""
+    with contextlib.suppress(OSError):
+        if Path(path).read_bytes() == b"%d\n" % os.getpid():
+            os.unlink(path)
 
 
 def _remove(path: str) -> None:
@@ -209,24 +219,25 @@ async def run(
     """Opens the engine, serves clients and closes the engine; returns the exit code."""
     _introduce(settings)
     engine = _engine(settings)
-    async with trio.open_nursery() as storage_nursery:
-        await storage_nursery.start(engine.run)
-        directory = engine.store.files.directory
-        directory_id = directory_id_of(directory)
-        opened = engine.statistics()
-        if opened.recovered_batches:
-            logger.info(
-                "Replayed %d batches of the log in %.1f s",
-                opened.recovered_batches,
-                opened.recovery_seconds,
-            )
-        io = SystemIo()
-        try:
-            await _serve(engine, io, settings, table, supervisor, assignment)
-        finally:
-            io.close()
-        require_directory(directory, directory_id)
-        storage_nursery.cancel_scope.cancel()
+    with _lock_archive(settings):
+        async with trio.open_nursery() as storage_nursery:
+            await storage_nursery.start(engine.run)
+            directory = engine.store.files.directory
+            directory_id = directory_id_of(directory)
+            opened = engine.statistics()
+            if opened.recovered_batches:
+                logger.info(
+                    "Replayed %d batches of the log in %.1f s",
+                    opened.recovered_batches,
+                    opened.recovery_seconds,
+                )
+            io = SystemIo()
+            try:
+                await _serve(engine, io, settings, table, supervisor, assignment)
+            finally:
+                io.close()
+            require_directory(directory, directory_id)
+            storage_nursery.cancel_scope.cancel()
     if engine.synced_offset < engine.appended_offset:
         logger.critical("Stopped without syncing the log: the last writes may be lost")
         return 1
@@ -252,6 +263,29 @@ def _engine(settings: Settings) -> Engine:
         is_archive = archive.startswith(str(failure.filename))
         option = "wal-archive-dir" if is_archive else "dir"
         raise OSError(f"cannot create the directory of {option}: {_text(failure)}") from None
+
+
+@contextlib.contextmanager
+def _lock_archive(settings: Settings) -> Iterator[None]:
+    """Raises OSError if another server uses the archive: their files have the same names."""
+    path = settings.wal_archive_dir
+    with contextlib.ExitStack() as cleanup:
+        try:
+            if path and not os.path.samefile(path, settings.dir):
+                directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+                cleanup.callback(os.close, directory)
+                fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise OSError(
+                f"the archive {os.path.abspath(path)} is in use by another process. Each server"
+                " needs its own wal-archive-dir"
+            ) from None
+        except OSError as failure:  # not all file systems can lock a directory
+            logger.warning(
+                "wal-archive-dir cannot be locked (%s). Make sure that no other server uses it",
+                _text(failure),
+            )
+        yield
 
 
 def _look_for_redis_files(directory: str) -> None:
@@ -390,11 +424,11 @@ async def _serve_clients(
             stop.cancel()
             raise
     supervisor.stopping("Sending the last replies and syncing the log")
+    if settings.unixsocket:  # once the listener is closed, another server may take the path
+        _remove(settings.located(settings.unixsocket))
     node.listeners.remove_all()
     await _drain(node, settings)
     node.reactor.close_all()
-    if settings.unixsocket:
-        _remove(settings.located(settings.unixsocket))
 
 
 async def _drain(node: Node, settings: Settings) -> None:

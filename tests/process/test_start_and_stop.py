@@ -247,3 +247,39 @@ def test_redis_cli_talks_to_it(tmp_path: Path) -> None:
         except FileNotFoundError:
             pytest.skip("there is no redis-cli")
         assert done.stdout == "OK\n"
+
+
+def test_a_stopping_server_leaves_the_files_of_its_successor(tmp_path: Path) -> None:
+    path, pidfile = tmp_path / "m.sock", tmp_path / "pid"
+    options = ("--unixsocket", str(path), "--pidfile", str(pidfile), "--shutdown-timeout", "100")
+    with running(tmp_path / "old", *options) as old, Wire(str(path)) as slow:
+        assert slow.ask(request("SET", "k", b"v" * 1_000_000)) == b"+OK"
+        slow.socket.sendall(line("MGET k k k k k k k k"))
+        assert slow.socket.recv(1) == b"*"
+        old.process.terminate()
+        with running(tmp_path / "new", *options) as new:
+            assert old.process.poll() is None
+            slow.socket.shutdown(socket.SHUT_RDWR)
+            assert old.wait_end() == 0
+            with Wire(str(path)) as wire:
+                assert wire.ask("PING") == b"+PONG"
+            assert pidfile.read_text() == f"{new.process.pid}\n"
+
+
+def test_a_second_server_on_the_archive_is_refused(tmp_path: Path) -> None:
+    """Both would write their segments under the same names."""
+    options = ("--wal-archive-dir", str(tmp_path / "archive"))
+    with running(tmp_path / "first", *options):
+        second = launch(tmp_path / "second", *options)
+        try:
+            assert second.wait_end() == 1
+        finally:
+            second.process.kill()
+        assert "Each server needs its own wal-archive-dir" in "".join(second.log)
+    with running(tmp_path / "first", *options) as again:
+        assert again.stop() == 0
+
+
+def test_the_archive_may_be_the_data_directory(tmp_path: Path) -> None:
+    with running(tmp_path, "--dir", str(tmp_path), "--wal-archive-dir", str(tmp_path)) as server:
+        assert server.stop() == 0
