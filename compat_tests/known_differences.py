@@ -308,6 +308,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "A short request for a small collection should not take all memory.",
     ),
     KnownDifference(
+        "reply-above-output-limit",
+        "MGET, HMGET, HGETEX, HGETDEL, XREAD, XCLAIM, EXEC and the commands of the row above, "
+        "with a reply above the hard limit of `client-output-buffer-limit normal`",
+        "execute the command and close the connection",
+        "can return an error instead, and then change nothing; EXEC executes all its commands, "
+        "and replaces long replies beyond the limit by errors",
+        "The reply is not built, and in a cluster another node may have the connection.",
+    ),
+    KnownDifference(
         "script-arguments",
         "redis.call and redis.pcall in a script",
         "pass at most 7999 arguments",

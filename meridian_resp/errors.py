@@ -170,8 +170,15 @@ def append_failed(failure: StorageError) -> str:
     return writes_refused(str(failure))
 
 
-def reply_too_long(limit: int) -> str:
-    return f"ERR The reply would exceed proto-max-bulk-len ({limit} bytes). Ask for fewer elements"
+def reply_too_long(limit: int, option: str = "proto-max-bulk-len") -> str:
+    return f"ERR The reply would exceed {option} ({limit} bytes). Ask for fewer elements"
+
+
+def reply_dropped(limit: int) -> str:
+    return (
+        "ERR The command was executed, but its reply was dropped: the replies of the transaction"
+        f" exceed client-output-buffer-limit ({limit} bytes)"
+    )
 
 
 def key_too_long(given_bytes: int, bytes_max: int) -> str:

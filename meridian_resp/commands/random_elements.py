@@ -10,6 +10,7 @@ from meridian_resp.errors import CommandError, reply_too_long
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import Parts, Reply
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.element_access import ElementAccess
@@ -40,7 +41,8 @@ def random_elements(
     """Returns an array of random elements. `show` encodes the items of one element.
 
     More than `SLICE_ELEMENTS` repeated elements are encoded in slices. The collection may change
-    between them. Raises CommandError if repeated elements exceed `proto-max-bulk-len`.
+    between them. Raises CommandError if repeated elements exceed `proto-max-bulk-len` or the
+    client's output limit.
     """
     if count >= 0:
         chosen = access.sample(context.random, count)
@@ -50,12 +52,12 @@ def random_elements(
     else:
         keys = list(access.keys)
         drawn = (context.random.choice(keys) for _ in range(-count))
-    work = Slices(_repeated(context, map(show, drawn), -count * items))
+    work = Slices(_repeated(context, map(show, drawn), -count * items, reply_bytes_max(context)))
     return work if -count > SLICE_ELEMENTS else run_to_end(work)
 
 
 def _repeated(
-    context: Context, elements: Iterable[bytes], items: int
+    context: Context, elements: Iterable[bytes], items: int, bytes_max: int
 ) -> Generator[None, None, Reply]:
     limit = context.settings.proto_max_bulk_len_bytes
     pieces, part = [], [b"*%d\r\n" % items]
@@ -66,6 +68,7 @@ def _repeated(
             raise CommandError(reply_too_long(limit))
         part.append(element)
         if len(part) > SLICE_ELEMENTS or size - joined > _SLICE_BYTES:
+            check_reply_size(size, bytes_max)
             pieces.append(b"".join(part))
             part, joined = [], size
             yield

@@ -34,6 +34,7 @@ from meridian_resp.search.arguments import Budget
 from meridian_resp.session.outcomes import Later
 from meridian_resp.session.registry import WRITING
 from meridian_resp.session.replies import PendingReply
+from meridian_resp.session.reply_limit import check_reply_size, is_too_long
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -102,9 +103,17 @@ class Gathering:
     # --- keys in several slots ---
 
     def split(
-        self, session: Session, spec: CommandSpec, arguments: list[bytes], level: str
+        self,
+        session: Session,
+        spec: CommandSpec,
+        arguments: list[bytes],
+        level: str,
+        bytes_max: int,
     ) -> PendingReply:
-        """Sends one of `SPLIT_COMMANDS` as one request per slot. Raises CommandError."""
+        """Sends one of `SPLIT_COMMANDS` as one request per slot. Raises CommandError.
+
+        A read fails if its replies exceed `bytes_max`. Further replies are dropped on arrival.
+        """
         # The arguments from `end` on follow the keys, and belong to each request.
         step, end = spec.keys[0].step, len(arguments) + 1 + spec.keys[0].last
         if (len(arguments) - 1) % step:
@@ -122,19 +131,30 @@ class Gathering:
             )
             for slot, command in commands.items()
         }
-        pending = [request for request in requests.values() if not request.is_settled]
-        whole = PendingReply()
+        whole, left, size = PendingReply(), len(requests), 0
 
-        def join() -> None:
+        def collect(part: Request) -> None:
+            nonlocal left, size
+            left -= 1
+            size += 0 if is_write else len(part.parts[0])
+            if is_too_long(size, bytes_max):
+                part.parts = [b""]
+            if left:
+                return
             replies = {slot: request.parts[0] for slot, request in requests.items()}
             try:
+                check_reply_size(size, bytes_max)
                 _raise_errors(list(replies.values()), is_write=is_write)
                 reply = _join(spec, slots, replies)
             except CommandError as failure:
                 reply = error(failure.text)
             session.replies.settle(whole, reply)
 
-        _call_when_settled(pending, join)
+        for request in requests.values():
+            if request.is_settled:
+                collect(request)
+            else:
+                request.on_settled = partial(collect, request)
         return whole
 
     # --- all keys ---
@@ -349,15 +369,6 @@ async def _contents(ask: Ask, partitions: list[MapPartition], command: list[byte
             found.append(item.partition(b"\r\n")[2][:-2])
             await trio.lowlevel.checkpoint()
     return found
-
-
-def _call_when_settled(pending: list[Request], function: Callable[[], None]) -> None:
-    while pending:
-        request = pending.pop()
-        if not request.is_settled:
-            request.on_settled = partial(_call_when_settled, pending, function)
-            return
-    function()
 
 
 def _raise_errors(replies: list[bytes], *, is_write: bool) -> None:

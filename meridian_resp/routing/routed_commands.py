@@ -48,6 +48,7 @@ from meridian_resp.session.outcomes import (
     with_last_arguments,
 )
 from meridian_resp.session.registry import WRITING, Flag, Group
+from meridian_resp.session.reply_limit import reply_bytes_max
 from meridian_resp.transfer.backups import BACKUP_COMMANDS, checked_slot
 from storage import StorageError
 
@@ -205,7 +206,9 @@ class RoutedCommands:
             level = self._replicas.level_of(context.session, command.is_write)
             if level in ONE and _may_be_cached(command, context):
                 level = "QUORUM"
-            return self._gathering.split(context.session, spec, arguments, level)
+            return self._gathering.split(
+                context.session, spec, arguments, level, reply_bytes_max(context)
+            )
         if slot is None:
             # A script without keys, or an invalid call for which the handler returns an error.
             return self._run_in_order(command, context, arguments)

@@ -43,6 +43,7 @@ from meridian_resp.session.outcomes import (
 )
 from meridian_resp.session.registry import CommandSpec, Flag
 from meridian_resp.session.replies import LastingReply, PushedMessage, transaction_reply
+from meridian_resp.session.reply_limit import UNCHECKED_BYTES, reply_bytes_max
 from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
@@ -60,6 +61,8 @@ logger = logging.getLogger(__name__)
 TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
 #: Only replies larger than this count towards `TURN_OUTPUT_BYTES_MAX`.
 _BIG_REPLY_BYTES: Final = 16384
+#: A transaction never drops replies up to this size, because an error is not much shorter.
+_KEPT_REPLY_BYTES: Final = 256
 #: A long transaction must not make the followers of this node elect another leader.
 _COMMANDS_PER_KEEPALIVE: Final = 8
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
@@ -556,7 +559,7 @@ class Dispatcher:
         """Runs the queued commands of a transaction in one batch; returns the reply of EXEC."""
         queue = session.queue or []
         session.queue = None
-        replies = []
+        replies, size = [], 0
         for spec, given in queue:
             runnable = self._runnables.of(spec)
             level, arguments = split_level(given)
@@ -570,7 +573,10 @@ class Dispatcher:
             if isinstance(outcome, Slices):
                 outcome = self.complete(session, runnable, arguments, outcome)
             assert not isinstance(outcome, (Later, WaitForKeys)), f"{spec.full_name}: NO_MULTI"
-            replies.append(session.encode(outcome))
+            reply = session.encode(outcome)
+            if (size := size + len(reply)) > UNCHECKED_BYTES:
+                reply = self._limit_reply(reply, size)
+            replies.append(reply)
             if refusal := self._keyspace.limit_transaction():
                 if LastingReply not in map(type, replies):
                     raise CommandError(refusal)
@@ -580,6 +586,13 @@ class Dispatcher:
             if not len(replies) % _COMMANDS_PER_KEEPALIVE:
                 self._context.server.keep_alive()
         return transaction_reply(replies)
+
+    def _limit_reply(self, reply: bytes, total_bytes: int) -> bytes:
+        """Replaces a long reply by an error if its transaction has exceeded the output limit."""
+        limit = reply_bytes_max(self._context)
+        if total_bytes <= limit or len(reply) <= _KEPT_REPLY_BYTES or type(reply) is not bytes:
+            return reply
+        return self.accounting.count_error(errors.reply_dropped(limit))
 
     def complete(
         self, session: Session, runnable: Runnable, arguments: list[bytes], outcome: Slices

@@ -33,7 +33,6 @@ from meridian_resp.protocol.replies import (
     OK,
     ONE,
     ZERO,
-    Array,
     BulkMap,
     Reply,
     array,
@@ -45,6 +44,7 @@ from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.session.reply_limit import limited_values
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 
 if TYPE_CHECKING:
@@ -155,8 +155,7 @@ def hmget(context: Context, arguments: list[bytes]) -> Reply:
     """HMGET key field [field ...]: null for each that does not exist."""
     current = read_elements(context, arguments[1], Hash)
     fields = {} if current is None else current.fields
-    values = [fields.get(field) for field in arguments[2:]]
-    return Array([None if value is None else bulk(value) for value in values])
+    return limited_values(context, map(fields.get, arguments[2:]))
 
 
 @command(

@@ -31,10 +31,11 @@ from meridian_resp.errors import CommandError, invalid_expire, wrong_arguments
 from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.protocol.numbers import INT64_MAX
-from meridian_resp.protocol.replies import ONE, ZERO, Array, Reply, array, bulk
+from meridian_resp.protocol.replies import ONE, ZERO, Reply, array
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.reply_limit import limited_values
 from meridian_resp.types.hashes.commands import FAST_GROWTH, FAST_READ, FIELD, FIELDS, read_hash
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 
@@ -226,11 +227,13 @@ def hgetex(context: Context, arguments: list[bytes]) -> Reply:
         at_ms = _time(context, arguments, option, arguments[3])
         fields = _fields(arguments, 4)
         _expire(context, key, [field for field in fields if field in current.fields], at_ms)
-        return _values(current, fields, are_deleted=at_ms <= context.keyspace.state.now_ms)
+        return _values(
+            context, current, fields, are_deleted=at_ms <= context.keyspace.state.now_ms
+        )
     fields = _fields(arguments, 3 if option == b"PERSIST" else 2)
     if option == b"PERSIST":
         _update(context, key, {}, {field: 0 for field in fields if current.expiry_ms(field)})
-    return _values(current, fields, are_deleted=False)
+    return _values(context, current, fields, are_deleted=False)
 
 
 @command(
@@ -243,14 +246,14 @@ def hgetdel(context: Context, arguments: list[bytes]) -> Reply:
     current = context.database.get_collection(arguments[1], Hash) or Hash()
     fields = _fields(arguments, 2)
     _delete(context, arguments[1], [field for field in fields if field in current.fields])
-    return _values(current, fields, are_deleted=True)
+    return _values(context, current, fields, are_deleted=True)
 
 
-def _values(current: Hash, fields: list[bytes], *, are_deleted: bool) -> Reply:
+def _values(context: Context, current: Hash, fields: list[bytes], *, are_deleted: bool) -> Reply:
     """If the command deletes the fields, a repeated one has a value only the first time."""
     found = {field: current.fields[field] for field in fields if field in current.fields}
     values = [found.pop(field, None) if are_deleted else found.get(field) for field in fields]
-    return Array([None if value is None else bulk(value) for value in values])
+    return limited_values(context, values)
 
 
 @command(

@@ -21,6 +21,7 @@ from meridian_resp.protocol.numbers import read_c_double
 from meridian_resp.protocol.replies import Array, Reply, bulk, bulks
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
 from meridian_resp.types.sets.value import Set
@@ -208,9 +209,11 @@ def _values(
         for pattern in request.patterns
     ]
     # Patterns can repeat a value so often that allocating the reply would end the server.
-    limit = context.settings.proto_max_bulk_len_bytes
-    if request.destination is None and sum(map(len, filter(None, values))) > limit:
-        raise CommandError(reply_too_long(limit))
+    if request.destination is None:
+        size = sum(map(len, filter(None, values)))
+        check_reply_size(size, reply_bytes_max(context))
+        if size > (limit := context.settings.proto_max_bulk_len_bytes):
+            raise CommandError(reply_too_long(limit))
     return values
 
 

@@ -26,6 +26,7 @@ from meridian_resp.protocol.replies import (
 )
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.streams.adding import DELETE, IDS, VARYING, edit, stream_events
 from meridian_resp.types.streams.consumer_groups import record_deliveries
 from meridian_resp.types.streams.ids import (
@@ -163,6 +164,7 @@ class _Claim:
     is_forced: bool = False
     has_only_ids: bool = False
     claimed: list[bytes] = attrs.Factory(list)
+    claimed_bytes: int = 0
     deleted: list[bytes] = attrs.Factory(list)
     records: list[ChangedElement] = attrs.Factory(list)
     #: The time and count of each claimed entry, for an id that the command repeats.
@@ -189,6 +191,7 @@ class _Claim:
         self._deliveries[entry_id] = self.at_ms, count
         self.records.append(self.group.delivery_record(entry_id, self._tag, self.at_ms, count))
         self.claimed.append(id_reply(entry_id) if self.has_only_ids else entry_reply(entry))
+        self.claimed_bytes += len(self.claimed[-1])
 
     def record(self, context: Context, key: bytes) -> None:
         if self.claimed:
@@ -223,8 +226,10 @@ def xclaim(context: Context, arguments: list[bytes]) -> Reply:
     last_id = _apply_claim_options(claim, arguments[5 + len(ids) :])
     if last_id > group.last_id:
         claim.records.append(group.record(last_id, group.entries_read))
+    bytes_max = reply_bytes_max(context)
     for entry_id in ids:
         claim.examine(entry_id)
+        check_reply_size(claim.claimed_bytes, bytes_max)
     claim.record(context, arguments[1])
     return array(claim.claimed)
 

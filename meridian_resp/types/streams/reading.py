@@ -29,6 +29,7 @@ from meridian_resp.protocol.replies import (
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, WaitForKeys
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.streams.adding import IDS, stream_events
 from meridian_resp.types.streams.consumer_groups import record_deliveries
 from meridian_resp.types.streams.ids import (
@@ -237,13 +238,16 @@ def xread(context: Context, arguments: list[bytes]) -> Outcome:
         question = (*read.keys, *ids)
         return WaitForKeys(Kind.STREAM, read.keys, read.until_ms, resolved, question)
     start, heads = _heads(context, keys)
+    bytes_max = reply_bytes_max(context)
 
     def encode() -> Steps[list[bytes]]:
-        pieces = [start]
+        pieces, length = [start], 0
         for head, (count, items) in zip(heads, ranges, strict=True):
             pieces.append(head + b"*%d\r\n" % count)
             for part in in_parts(items):
                 pieces.append(_joined_entries(part))
+                length += len(pieces[-1])
+                check_reply_size(length, bytes_max)
                 yield
         return pieces
 

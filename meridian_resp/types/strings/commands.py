@@ -36,6 +36,7 @@ from meridian_resp.protocol.replies import OK, ONE, ZERO, Array, Reply, bulk
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.session.reply_limit import UNCHECKED_BYTES, check_reply_size, reply_bytes_max
 from meridian_resp.types.strings.conditions import COMPARISON_ARGUMENTS, COMPARISONS, is_met
 from meridian_resp.types.strings.parts import read_text
 
@@ -275,7 +276,7 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
     """MGET key [key ...]: null for missing keys and keys of other types."""
     database_get = context.database.get
     items: list[Reply] = []
-    misses = 0
+    misses = size = 0
     has_null = False
     paged: list[int] = []
     for index in range(1, len(arguments)):
@@ -283,7 +284,10 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
         misses += live is None
         value = live.value if isinstance(live, Entry) else live
         if isinstance(value, bytes):
-            items.append(b"$%d\r\n%b\r\n" % (len(value), value))
+            length = len(value)
+            if (size := size + length) > UNCHECKED_BYTES:
+                check_reply_size(size, reply_bytes_max(context))
+            items.append(b"$%d\r\n%b\r\n" % (length, value))
         else:
             has_null = True
             items.append(None)
@@ -297,7 +301,10 @@ def mget(context: Context, arguments: list[bytes]) -> Reply:
     counters.hits += len(items) - misses
     if has_null:
         for index in paged:  # only now, because each load makes the command run again
-            items[index - 1] = bulk(context.database.get_string(arguments[index]) or b"")
+            text = context.database.get_string(arguments[index]) or b""
+            size += len(text)
+            check_reply_size(size, reply_bytes_max(context))
+            items[index - 1] = bulk(text)
         return Array(items)
     return b"*%d\r\n%b" % (len(items), b"".join(items))  # type: ignore[arg-type] # no null in it
 

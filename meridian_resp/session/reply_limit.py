@@ -1,0 +1,55 @@
+"""Applies the hard limit of `client-output-buffer-limit` while a reply is built.
+
+server/output.py sees only complete replies. That is too late for a command like MGET, where each
+few bytes of the request can add a megabyte to the reply.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+from meridian_resp.errors import CommandError, reply_too_long
+from meridian_resp.protocol.replies import Array, Reply, bulk
+from meridian_resp.session.session import InternalSession
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from meridian_resp.session.context import Context
+
+OPTION: Final = "client-output-buffer-limit"
+#: Replies up to this size are always built, so usual commands need not look up the limit.
+UNCHECKED_BYTES: Final = 1 << 20
+
+
+def reply_bytes_max(context: Context) -> int:
+    """Returns the limit for the running command. Scripts and a primary's commands have none."""
+    session, limit = context.session, context.settings.client_output_buffer_limit.normal.hard_bytes
+    if not limit or (isinstance(session, InternalSession) and session.origin[0] is None):
+        return sys.maxsize
+    return limit
+
+
+def is_too_long(size: int, limit: int) -> bool:
+    return size > limit and size > UNCHECKED_BYTES
+
+
+def check_reply_size(size: int, limit: int) -> None:
+    """Raises CommandError if `size` bytes exceed the result of `reply_bytes_max`."""
+    if is_too_long(size, limit):
+        raise CommandError(reply_too_long(limit, OPTION))
+
+
+def limited_values(context: Context, values: Iterable[bytes | None]) -> Reply:
+    """Returns an array of bulk strings and nulls. Raises CommandError if it is too long."""
+    items: list[Reply] = []
+    size = 0
+    for value in values:
+        if value is None:
+            items.append(None)
+            continue
+        if (size := size + len(value)) > UNCHECKED_BYTES:
+            check_reply_size(size, reply_bytes_max(context))
+        items.append(bulk(value))
+    return Array(items)
