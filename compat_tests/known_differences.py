@@ -174,6 +174,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Each entry is a record, so exact trimming costs no more.",
     ),
     KnownDifference(
+        "stream-trimming-modes",
+        "XADD, XTRIM with KEEPREF, DELREF or ACKED",
+        "unknown in 7.0",
+        "as in Redis 8.8, but MAXLEN with ACKED always continues after pending entries. Redis "
+        "may stop at the end of a node",
+        "A stream has no nodes in Meridian.",
+    ),
+    KnownDifference(
         "stream-tree",
         "XINFO STREAM",
         "`radix-tree-keys` and `radix-tree-nodes` describe its tree; counters overflow",

@@ -184,7 +184,16 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
     if not isinstance(edit, Edit) or edit.event not in _ENTRY_EVENTS:
         return None
     commands = _of_stream_records(key, edit, stream)
-    return [*commands, trimming] if commands is not None and edit.trimmed else commands
+    if commands is None:
+        return None
+    if edit.event != "xdel" and any(words[0] == b"XDEL" for words in commands):
+        # Trimming with ACKED keeps the highest deleted id, but XDEL raises it.
+        if not stream.deleted_id:
+            return None  # XSETID ignores 0-0
+        if stream.deleted_id < stream.last_id:
+            last_id, deleted_id = format_id(stream.last_id), format_id(stream.deleted_id)
+            commands.append([b"XSETID", key, last_id, b"MAXDELETEDID", deleted_id])
+    return [*commands, trimming] if edit.trimmed else commands
 
 
 def _of_stream_records(key: bytes, edit: Edit, stream: Stream) -> list[Words] | None:

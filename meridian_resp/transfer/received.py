@@ -11,6 +11,7 @@ import msgspec
 from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
 from meridian_resp.protocol.strict_requests import StrictRequestParser
 from meridian_resp.transfer.psync import LinkError
+from meridian_resp.types.streams.adding import GROUP_MODES, MODES, REPLAYED
 
 #: Limit of a command or transaction that has not arrived completely.
 _INCOMPLETE_BYTES_MAX: Final = 1 << 30
@@ -103,17 +104,24 @@ def deletes_inside_document(command: list[bytes]) -> bool:
 
 
 def without_limit(command: list[bytes]) -> list[bytes]:
-    """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore."""
-    if command[0] in (b"XADD", b"XTRIM"):
-        at = 2
-        while at < len(command):
-            word = command[at].upper()
-            if word == b"LIMIT":
-                return command[:at] + command[at + 2 :]
-            if word in (b"MAXLEN", b"MINID"):
-                at += 3 if command[at + 1 : at + 2] in ([b"="], [b"~"]) else 2
-            elif word in (b"NOMKSTREAM", b"KEEPREF", b"DELREF", b"ACKED"):
-                at += 1
-            else:
-                break
-    return command
+    """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore.
+
+    With DELREF or ACKED it is not always exact, so such a command gets the option `REPLAYED`.
+    """
+    if command[0] not in (b"XADD", b"XTRIM"):
+        return command
+    head, at = command[:2], 2
+    while at < len(command):
+        word = command[at].upper()
+        if word in (b"MAXLEN", b"MINID", b"LIMIT"):
+            length = 3 if command[at + 1 : at + 2] in ([b"="], [b"~"]) else 2
+        elif word == b"NOMKSTREAM" or word in MODES:
+            length = 1
+        else:
+            break
+        if word != b"LIMIT":
+            head += command[at : at + length]
+        if word in GROUP_MODES:
+            head.append(REPLAYED)
+        at += length
+    return head + command[at:]

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY, UPDATE, VALUE, word
+from meridian_resp.commands.long_work import compute
 from meridian_resp.errors import NO_SUCH_KEY, SYNTAX, CommandError, value_too_long, wrong_arguments
 from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.slices import is_long
+from meridian_resp.keyspace.slices import is_long, slice_length
 from meridian_resp.protocol.replies import OK, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
-from meridian_resp.types.streams.ids import ID_MAX, PART_MAX, id_argument, id_reply
+from meridian_resp.types.streams.ids import ID_MAX, PART_MAX, id_argument, id_of, id_reply
 from meridian_resp.types.streams.value import (
     Edit,
     Stream,
@@ -26,6 +28,8 @@ from meridian_resp.types.streams.value import (
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.changes import Change
+    from meridian_resp.keyspace.collection import ChangedElement
+    from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.session.context import Context
 
 #: The first version of the protocol between nodes whose builds can read streams.
@@ -39,6 +43,16 @@ TRIM_LIMIT: Final = 10_000
 DELETE: Final = Keys(("RW", "delete"))
 IDS: Final = Argument("id", multiple=True)
 VARYING: Final = ("nondeterministic_output",)
+#: deleting.py describes the modes.
+GROUP_MODES: Final = (b"DELREF", b"ACKED")
+MODES: Final = (b"KEEPREF", *GROUP_MODES)
+MODE: Final = Argument(
+    "condition", "oneof", optional=True, since="8.2.0",
+    arguments=(word("keepref"), word("delref"), word("acked")),
+)  # fmt: skip
+#: An internal option for a command with one of `GROUP_MODES` that Redis has sent to its replicas.
+#: The command then fails unless it is certain to remove the same entries as in Redis.
+REPLAYED: Final = b"MERIDIAN-REPLAYED"
 TRIMMING: Final = (
     Argument("strategy", "oneof", arguments=(word("maxlen"), word("minid", since="6.2.0"))),
     Argument(
@@ -50,6 +64,8 @@ TRIMMING: Final = (
     Argument("threshold"),
     Argument("count", "integer", "LIMIT", optional=True, since="6.2.0"),
 )  # fmt: skip
+_MODE_HISTORY: Final = ("8.2.0", "First version with `KEEPREF`, `DELREF` and `ACKED`.")
+_UNKNOWN_RESULT: Final = "ERR the command does not determine which entries Redis has trimmed"
 
 
 def stream_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
@@ -76,34 +92,42 @@ class _Options:
     Attributes:
         strategy: MAXLEN, MINID, or empty if the stream is not trimmed.
         threshold: a length or an id.
+        operator: `=`, `~` or empty.
         limit: of removed entries; 0 for none.
+        mode: one of `MODES`, or empty.
         end: index of the first argument after the options.
     """
 
     strategy: bytes = b""
     threshold: int = 0
-    is_approximate: bool = False
+    operator: bytes = b""
     limit: int | None = None
+    mode: bytes = b""
     may_create: bool = True
+    is_replayed: bool = False
     end: int = 2
+
+    @property
+    def removed_max(self) -> int:
+        """0 if there is no limit."""
+        return TRIM_LIMIT if self.operator == b"~" and self.limit is None else self.limit or 0
 
     def check(self) -> None:
         if self.limit and not self.strategy:
             raise _syntax("LIMIT cannot be used without specifying a trimming strategy")
 
     def check_limit(self) -> None:
-        if self.limit is not None and not self.is_approximate:
+        if self.limit is not None and self.operator != b"~":
             raise _syntax("LIMIT cannot be used without the special ~ option")
 
     def excess(self, stream: Stream, added_id: int | None = None) -> int:
         """Returns how many entries to remove, after an entry with `added_id` was added."""
-        limit = TRIM_LIMIT if self.is_approximate and self.limit is None else self.limit
         if self.strategy == b"MAXLEN":
             count = max(len(stream.entries) + (added_id is not None) - self.threshold, 0)
         else:
-            count = stream.entries.count_below(self.threshold, limit or 0)
+            count = stream.entries.count_below(self.threshold, self.removed_max)
             count += added_id is not None and added_id < self.threshold
-        return min(count, limit or count)
+        return min(count, self.removed_max or count)
 
 
 def _syntax(problem: str) -> CommandError:
@@ -120,13 +144,19 @@ def _parse_options(arguments: list[bytes], *, is_adding: bool) -> _Options:
             if options.strategy:
                 raise _syntax("MAXLEN and MINID options at the same time are not compatible")
             has_operator = len(rest) == 2 and rest[0] in (b"~", b"=")
-            options.strategy, options.is_approximate = name, has_operator and rest[0] == b"~"
+            options.strategy, options.operator = name, rest[0] if has_operator else b""
             text = rest[has_operator]
             options.threshold = id_argument(text) if name == b"MINID" else _amount(name, text)
             options.end += 2 + has_operator
         elif name == b"LIMIT" and rest:
             options.limit = _amount(name, rest[0])
             options.end += 2
+        elif name in MODES and not options.mode:
+            options.mode = name
+            options.end += 1
+        elif name == REPLAYED:
+            options.is_replayed = True
+            options.end += 1
         elif name == b"NOMKSTREAM" and is_adding:
             options.may_create = False
             options.end += 1
@@ -142,12 +172,111 @@ def _amount(name: bytes, text: bytes) -> int:
     return amount
 
 
-def _trim(context: Context, key: bytes, stream: Stream, count: int) -> None:
+@attrs.define
+class _Selection:
+    """The entries that trimming with DELREF or ACKED removes.
+
+    Attributes:
+        excess: the number of entries that are still to remove, at most.
+        highest_id: entries above it stay.
+        leading: the number of removed entries before the first one that stays.
+        scattered: the ids of the other removed entries.
+        skipped: the number of entries that stay because they are pending.
+        acknowledged: the removals of pending entries.
+        may_exceed_redis: with MAXLEN, Redis may remove fewer entries. It stops at the end of a
+            node of its tree if it has skipped more entries there than are still to remove.
+    """
+
+    stream: Stream
+    options: _Options
+    excess: int
+    highest_id: int
+    leading: int = 0
+    scattered: list[int] = attrs.Factory(list)
+    skipped: int = 0
+    acknowledged: list[ChangedElement] = attrs.Factory(list)
+    may_exceed_redis: bool = False
+
+    @classmethod
+    def scan(cls, stream: Stream, options: _Options, length: int) -> Steps[_Selection]:
+        """Examines the existing entries. `length` also counts one that the command adds."""
+        if options.strategy == b"MAXLEN":
+            excess, highest_id = max(length - options.threshold, 0), ID_MAX
+        else:
+            excess, highest_id = length, options.threshold - 1
+        if options.mode == b"ACKED":
+            highest_id = min(highest_id, *[group.last_id for group in stream.groups.values()])
+        made = cls(stream, options, min(excess, options.removed_max or excess), highest_id)
+        start, most = 0, slice_length(len(stream), stream.content_bytes)
+        while made.excess and start <= highest_id:
+            wanted = min(made.excess + made.skipped, most)
+            ids = [*map(id_of, stream.entries.between(start, highest_id, wanted)[1])]
+            for entry_id in ids:
+                made.examine(entry_id)
+            if len(ids) < wanted:
+                break
+            start = ids[-1] + 1
+            if wanted == most:
+                yield
+        return made
+
+    def examine(self, entry_id: int) -> None:
+        """Must be called in the order of the ids."""
+        if not self.excess or entry_id > self.highest_id:
+            return
+        groups = [group for group in self.stream.groups.values() if group.pending.get(entry_id)]
+        if groups and self.options.mode == b"ACKED":
+            self.skipped += 1
+            return
+        self.acknowledged += [group.delivery_removal(entry_id) for group in groups]
+        if self.skipped:
+            self.scattered.append(entry_id)
+        else:
+            self.leading += 1
+        self.may_exceed_redis = self.options.strategy == b"MAXLEN" and self.skipped > self.excess
+        self.excess -= 1
+
+
+def _trim(
+    context: Context,
+    arguments: list[bytes],
+    stream: Stream,
+    options: _Options,
+    added_id: int | None = None,
+) -> int:
+    """Returns the number of removed entries. Unlike XDEL, it keeps `Stream.deleted_id`."""
+    # Redis sends `MINID ~` as `MINID =`, but with `GROUP_MODES` the id can be too low.
+    if options.is_replayed and (options.strategy, options.operator) == (b"MINID", b"="):
+        raise CommandError(_UNKNOWN_RESULT)
+    if options.mode not in GROUP_MODES or not stream.groups:
+        count = options.excess(stream, added_id)
+        _remove(context, arguments[1], stream, count, ())
+        return count
+    length = len(stream.entries) + (added_id is not None)
+    steps = _Selection.scan(stream, options, length)
+    found = compute(context, arguments, arguments[1:2], length, steps)
+    if added_id is not None:
+        found.examine(added_id)
+    if options.is_replayed and found.may_exceed_redis:
+        raise CommandError(_UNKNOWN_RESULT)
+    for entry_id in found.scattered:
+        stream.entries.get(entry_id)  # applying the edit must not read storage
+    records = [*found.acknowledged, *map(entry_removal, found.scattered)]
+    _remove(context, arguments[1], stream, found.leading, records)
+    return found.leading + len(found.scattered)
+
+
+def _remove(
+    context: Context, key: bytes, stream: Stream, count: int, records: Sequence[ChangedElement]
+) -> None:
+    """Removes the records and the first `count` entries, with one keyspace event."""
     if is_long(count, count * stream.content_bytes // (len(stream) or 1)):
+        if records:
+            edit(context, key, Edit("", records))
         context.effects.remove_ranges(context.database, key, Kind.STREAM, [(0, count)])
-    elif count:
+    elif count or records:
         stream.prepare_removal(0, count)
-        edit(context, key, Edit("xtrim", (), count))
+        edit(context, key, Edit("xtrim", records, count))
 
 
 @command(
@@ -159,6 +288,7 @@ def _trim(context: Context, key: bytes, stream: Stream, count: int) -> None:
     arguments=[
         KEY,
         word("nomkstream", optional=True, since="6.2.0"),
+        MODE,
         Argument("trim", "block", optional=True, arguments=TRIMMING),
         Argument(
             "id_or_auto", "oneof",
@@ -169,11 +299,12 @@ def _trim(context: Context, key: bytes, stream: Stream, count: int) -> None:
     history=[
         ("6.2.0", "First version with `NOMKSTREAM`, `MINID` and `LIMIT`."),
         ("7.0.0", "The id may be `<ms>-*`."),
+        _MODE_HISTORY,
     ],
     event=stream_events,
 )  # fmt: skip
 def xadd(context: Context, arguments: list[bytes]) -> Reply:
-    """XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id field value ..."""
+    """XADD key [NOMKSTREAM] [mode] [MAXLEN|MINID [=|~] threshold [LIMIT n]] id field value ..."""
     key, options = arguments[1], _parse_options(arguments, is_adding=True)
     text, *words = arguments[options.end :] or [b"*"]
     lowest, highest = _allowed_ids(text, context.now_ms)
@@ -202,7 +333,7 @@ def xadd(context: Context, arguments: list[bytes]) -> Reply:
     counters = counters_record(new_id, stream.deleted_id, stream.entries_added + 1)
     edit(context, key, Edit("xadd", (entry_record(new_id, words), counters)))
     if options.strategy:
-        _trim(context, key, stream, options.excess(stream, new_id))
+        _trim(context, arguments, stream, options, new_id)
     return id_reply(new_id)
 
 
@@ -221,12 +352,12 @@ def _allowed_ids(text: bytes, now_ms: int) -> tuple[int, int]:
     "XTRIM", arity=-4, flags=Flag.WRITE, group=Group.STREAM, since="5.0.0",
     summary="Removes the oldest entries of a stream.",
     complexity="O(M) for M removed entries.", keys=[DELETE], categories=["@stream"], tips=VARYING,
-    arguments=[KEY, Argument("trim", "block", arguments=TRIMMING)],
-    history=[("6.2.0", "First version with `MINID` and `LIMIT`.")],
+    arguments=[KEY, Argument("trim", "block", arguments=TRIMMING), MODE],
+    history=[("6.2.0", "First version with `MINID` and `LIMIT`."), _MODE_HISTORY],
     event=stream_events,
 )  # fmt: skip
 def xtrim(context: Context, arguments: list[bytes]) -> Reply:
-    """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]: the number of removed entries."""
+    """XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [mode]: how many were removed."""
     options = _parse_options(arguments, is_adding=False)
     if options.end < len(arguments):
         raise CommandError(SYNTAX)
@@ -237,9 +368,7 @@ def xtrim(context: Context, arguments: list[bytes]) -> Reply:
     stream = context.database.open_collection(arguments[1], Stream)
     if stream is None:
         return ZERO
-    count = options.excess(stream)
-    _trim(context, arguments[1], stream, count)
-    return integer(count)
+    return integer(_trim(context, arguments, stream, options))
 
 
 @command(

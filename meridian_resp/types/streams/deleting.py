@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meridian_resp.commands.arguments import bounded_integer_argument
-from meridian_resp.commands.declarations import KEY, word
+from meridian_resp.commands.declarations import KEY
 from meridian_resp.commands.declarations import integer as integer_declaration
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import MINUS_ONE, ONE, Reply, array, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Group, Keys
-from meridian_resp.types.streams.adding import DELETE, IDS, edit, stream_events
+from meridian_resp.types.streams.adding import DELETE, IDS, MODE, MODES, edit, stream_events
 from meridian_resp.types.streams.ids import id_argument
 from meridian_resp.types.streams.pending import FAST_WRITE
 from meridian_resp.types.streams.reading import GROUP
@@ -36,14 +36,10 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import ChangedElement
     from meridian_resp.session.context import Context
 
-_MODES: Final = (b"KEEPREF", b"DELREF", b"ACKED")
 _OPTIONS: Final = (
-    Argument(
-        "condition", "oneof", optional=True,
-        arguments=(word("keepref"), word("delref"), word("acked")),
-    ),
+    MODE,
     Argument("ids", "block", "IDS", arguments=(integer_declaration("numids"), IDS)),
-)  # fmt: skip
+)
 _COST: Final = "O(G log N) for each id, with G consumer groups and N entries."
 #: The replies for one id.
 _NOT_FOUND, _DELETED, _STILL_NEEDED = MINUS_ONE, ONE, integer(2)
@@ -100,7 +96,7 @@ def _parse_options(words: list[bytes]) -> tuple[bytes, list[bytes]]:
     ids: list[bytes] = []
     while at < len(words):
         name = words[at].upper()
-        if name in _MODES and not mode:
+        if name in MODES and not mode:
             mode, at = name, at + 1
         elif name == b"IDS" and at + 1 < len(words):
             refusal = "ERR Number of IDs must be a positive integer"

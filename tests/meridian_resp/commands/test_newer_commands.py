@@ -95,6 +95,30 @@ STREAM_DELETIONS: Dialogue = [
     *[(f"XPENDING s {name}", [0, None, None, None]) for name in "gh"],
     ("XRANGE s - +", [["3-0", ["f", "v"]], ["5-0", ["f", "v"]]]),
 ]
+STREAM_TRIMMING: Dialogue = [
+    ("XTRIM s MAXLEN 0 ACKED", 0),
+    *[(f"XADD s ACKED MAXLEN 9 {number} f v", f"{number}-0") for number in range(1, 11)],
+    *[(f"XGROUP CREATE s {name} 0", "OK") for name in "gh"],
+    ("XREADGROUP GROUP g c STREAMS s >", ...),
+    ("XACK s g 2 4 5 6 9", 5),
+    ("XTRIM s MAXLEN 0 ACKED", 0),
+    ("XREADGROUP GROUP h c COUNT 7 NOACK STREAMS s >", ...),
+    ("XTRIM s acked MAXLEN 7", 2),
+    ("XTRIM s MINID ~ 6 ACKED LIMIT 100", 1),
+    ("XTRIM s MAXLEN 0 ACKED", 1),
+    ("XRANGE s - +", [[f"{number}-0", ["f", "v"]] for number in (3, 7, 8, 9, 10)]),
+    ("XTRIM s MAXLEN 4 KEEPREF", 1),
+    ("XADD s MINID 9 DELREF 11 f v", "11-0"),
+    ("XPENDING s g", [2, "3-0", "10-0", [["c", "2"]]]),
+    *[(f"XGROUP SETID s {name} 99", "OK") for name in "gh"],
+    ("XADD s ACKED MAXLEN 0 12 f v", "12-0"),
+    ("XRANGE s - +", [["10-0", ["f", "v"]]]),
+    ("XADD s DELREF 13 f v", "13-0"),
+    ("XTRIM s MAXLEN 0 ACKED DELREF", SYNTAX),
+    ("XADD s ACKED ACKED 14 f v", "ERR Invalid stream ID"),
+    ("XADD s DELREF MAXLEN 0 14 f v", "14-0"),
+    ("XLEN s", 0),
+]
 CONNECTIONS: Dialogue = [
     ("WAITAOF 2 0 0", "ERR value is out of range, value must between 0 and 1"),
     ("WAITAOF 0 -1 0", "ERR value is out of range, must be positive"),
@@ -106,7 +130,7 @@ CONNECTIONS: Dialogue = [
 
 @pytest.mark.parametrize(
     "dialogue",
-    [COMPARISONS, SEVERAL_STRINGS, RANKS, STREAM_DELETIONS, CONNECTIONS],
+    [COMPARISONS, SEVERAL_STRINGS, RANKS, STREAM_DELETIONS, STREAM_TRIMMING, CONNECTIONS],
     ids=lambda dialogue: dialogue[0][0].split()[0],
 )
 def test_replies(dialogue: Dialogue) -> None:

@@ -97,6 +97,22 @@ async def test_writes_become_commands_of_redis_7(
     assert await replica.commands() == expected.split("; ")
 
 
+async def test_trimming_with_a_mode_keeps_the_highest_deleted_id_of_a_replica(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    replica, client = await attach(server), connect(server)
+    await client.ask(*[f"XADD s {number} f v" for number in range(1, 6)])
+    await client.ask("XGROUP CREATE s g $", "XCLAIM s g c 0 1 FORCE")
+    await replica.commands()
+    await client.ask("XTRIM s MINID 3 ACKED")
+    assert [one.split()[0] for one in await replica.commands()] == ["RESTORE"]
+    await client.ask("XDEL s 3", "XTRIM s MINID 5 ACKED", "XTRIM s MINID 5 DELREF")
+    assert "; ".join(await replica.commands()) == (
+        "XDEL s 3; MULTI; XDEL s 4-0; XSETID s 5-0 MAXDELETEDID 3-0; EXEC;"
+        " MULTI; XACK s g 1-0; XTRIM s MAXLEN 1; EXEC"
+    )
+
+
 async def test_a_command_without_a_rule_is_sent_as_its_results(
     server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -346,6 +346,20 @@ def test_a_long_removal_needs_no_load_and_survives_a_crash(
     assert not loads
 
 
+@pytest.mark.parametrize("mode", ["DELREF", "ACKED"])
+@pytest.mark.parametrize("trimming", ["MAXLEN 58", "MINID 3-2", "MAXLEN 0"])
+def test_trimming_with_a_mode_needs_no_load_and_survives_a_crash(
+    server: Server, loads: list[type[Collection]], mode: str, trimming: str
+) -> None:
+    expected, reads = reference(), ("XRANGE x - + COUNT 5", "XINFO STREAM x", "XPENDING x g")
+    writes = "XCLAIM x g c 0 2-1 2-9 FORCE LASTID 99", f"XADD x {mode} {trimming} 9 f v"
+    server.keyspace.cache_bytes_max = 0
+    assert replies(server, *writes) == expected.replies(*writes)
+    assert not loads
+    for one in (cold(server, 0), server):
+        assert replies(one, *reads) == expected.replies(*reads)
+
+
 def test_an_undone_tick_leaves_nothing_in_a_part(server: Server) -> None:
     changes = "HSET h e20 new", "HDEL h e21", "LPOP l 3", "RPUSH l new", "XADD x MAXLEN 55 * f v"
     reads = "HMGET h e20 e21", "LRANGE l 0 1", "LINDEX l -1", "XINFO STREAM x"

@@ -1,0 +1,53 @@
+"""Trimming with regard to consumer groups: limits, events and commands of a primary."""
+
+from __future__ import annotations
+
+import pytest
+
+from meridian_resp.transfer.received import without_limit
+from tests.harness.simulated_server import SimulatedServer
+
+
+@pytest.fixture
+def server() -> SimulatedServer:
+    """Has a stream of nine delivered entries, of which the second and third are pending."""
+    made = SimulatedServer().open()
+    entries = [f"XADD s {number} f v" for number in range(1, 10)]
+    made.ask(made.connect(), *entries, "XGROUP CREATE s g $", "XCLAIM s g c 0 2 3 FORCE")
+    return made
+
+
+@pytest.mark.parametrize("mode", ["KEEPREF", "DELREF", "ACKED"])
+def test_a_limited_trim_has_one_event_and_is_no_deletion(
+    server: SimulatedServer, mode: str
+) -> None:
+    listener, client = server.connect(), server.connect()
+    server.ask(client, "CONFIG SET notify-keyspace-events KA")
+    server.ask(listener, "SUBSCRIBE __keyspace@0__:s")
+    assert server.ask(client, f"XTRIM s MAXLEN ~ 0 LIMIT 3 {mode}") == b":3\r\n"
+    assert b"max-deleted-entry-id\r\n$3\r\n0-0" in server.ask(client, "XINFO STREAM s")
+    messages = server.ask(listener, "PING")
+    assert messages.count(b"message") == messages.count(b"xtrim") == 1
+
+
+@pytest.mark.parametrize(
+    ("command", "length"),
+    [
+        ("XTRIM s MINID = 6-0 LIMIT 2 KEEPREF", 4),
+        ("XTRIM s DELREF MAXLEN = 4 LIMIT 2", 4),
+        ("XTRIM s MINID 6 ACKED", 6),
+        ("XTRIM s MAXLEN 8 ACKED", 8),
+        ("XTRIM s MAXLEN 1 ACKED", 2),
+        ("XADD s MINID = 6-0 10 ACKED LIMIT", 5),
+        ("XTRIM s MAXLEN 7 ACKED", None),
+        ("XTRIM s MINID = 2-0 acked", None),
+        ("XADD s DELREF MINID = 1-0 10 f v", None),
+    ],
+)
+def test_a_command_of_a_primary_fails_unless_its_result_is_certain(
+    server: SimulatedServer, command: str, length: int | None
+) -> None:
+    client = server.connect()
+    reply = server.ask(client, b" ".join(without_limit(command.encode().split())).decode())
+    assert (b"does not determine" in reply) == (length is None)
+    assert server.ask(client, "XLEN s") == b":%d\r\n" % (length or 9)
