@@ -276,6 +276,8 @@ def _lock_archive(settings: Settings) -> Iterator[None]:
                 cleanup.callback(os.close, directory)
                 fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
+            # If one server was started twice, the error of its data directory is the useful one.
+            OsFileSystem(settings.dir).lock(LOCK).release()
             raise OSError(
                 f"the archive {os.path.abspath(path)} is in use by another process. Each server"
                 " needs its own wal-archive-dir"

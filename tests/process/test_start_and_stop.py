@@ -280,6 +280,17 @@ def test_a_second_server_on_the_archive_is_refused(tmp_path: Path) -> None:
         assert again.stop() == 0
 
 
+def test_a_server_with_an_archive_that_is_started_twice_names_the_first(tmp_path: Path) -> None:
+    options = ("--wal-archive-dir", str(tmp_path / "archive"))
+    with running(tmp_path, *options) as first:
+        second = launch(tmp_path, *options)
+        try:
+            assert second.wait_end() == 1
+        finally:
+            second.process.kill()
+        assert f"(process {first.process.pid})" in "".join(second.log)
+
+
 def test_the_archive_may_be_the_data_directory(tmp_path: Path) -> None:
     with running(tmp_path, "--dir", str(tmp_path), "--wal-archive-dir", str(tmp_path)) as server:
         assert server.stop() == 0
