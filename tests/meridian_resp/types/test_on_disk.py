@@ -360,6 +360,19 @@ def test_trimming_with_a_mode_needs_no_load_and_survives_a_crash(
         assert replies(one, *reads) == expected.replies(*reads)
 
 
+@pytest.mark.parametrize("mode", ["DELREF", "ACKED"])
+@pytest.mark.parametrize("trimming", ["MAXLEN 58", "MAXLEN 0"])
+def test_trimming_with_a_mode_is_undone_with_its_tick(
+    server: Server, mode: str, trimming: str
+) -> None:
+    reads = "XRANGE x - + COUNT 5", "XINFO STREAM x", "XPENDING x g"
+    replies(server, "XCLAIM x g c 0 2-1 2-9 FORCE LASTID 99")
+    before = replies(server, *reads)
+    server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
+    assert replies(server, f"XADD x {mode} {trimming} 9 f v").count("Error") == 1
+    assert replies(server, *reads) == before
+
+
 def test_an_undone_tick_leaves_nothing_in_a_part(server: Server) -> None:
     changes = "HSET h e20 new", "HDEL h e21", "LPOP l 3", "RPUSH l new", "XADD x MAXLEN 55 * f v"
     reads = "HMGET h e20 e21", "LRANGE l 0 1", "LINDEX l -1", "XINFO STREAM x"
