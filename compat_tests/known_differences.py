@@ -317,7 +317,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "reply-above-output-limit",
-        "MGET, HMGET, HGETEX, HGETDEL, XREAD, XCLAIM, EXEC and the commands of the row above, "
+        "MGET, HMGET, HGETEX, HGETDEL, XREAD, XCLAIM, COMMAND INFO, COMMAND DOCS, EXEC "
+        "and the commands of the row above, "
         "with a reply above the hard limit of `client-output-buffer-limit normal`",
         "execute the command and close the connection",
         "can return an error instead, and then change nothing; EXEC executes all its commands, "

@@ -33,6 +33,7 @@ from meridian_resp.session.registry import (
     Group,
     Keys,
 )
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -92,6 +93,8 @@ def command_info(context: Context, arguments: list[bytes]) -> Reply:
         return _all_descriptions(context)
     protocol = context.session.protocol
     found = [find_by_full_name(context.commands, name) for name in arguments[2:]]
+    size = sum([len(description(spec, protocol)) for spec in found if spec is not None])
+    check_reply_size(size, reply_bytes_max(context))
     return Array([None if spec is None else description(spec, protocol) for spec in found])
 
 
@@ -109,6 +112,8 @@ def command_docs(context: Context, arguments: list[bytes]) -> Reply:
         named = [find_by_full_name(context.commands, name) for name in arguments[2:]]
         found = [spec for spec in named if spec is not None]
     protocol = context.session.protocol
+    size = sum([len(documentation(spec, protocol)) for spec in found])
+    check_reply_size(size, reply_bytes_max(context))
     return Map([(text(spec.full_name), documentation(spec, protocol)) for spec in found])
 
 

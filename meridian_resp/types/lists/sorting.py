@@ -203,17 +203,23 @@ def _values(
     found = elements[start : start + request.limit if request.limit >= 0 else None]
     if not request.patterns:
         return list(found)
-    values = [
+    named = (
         _named_value(context, pattern, element)
         for element in found
         for pattern in request.patterns
-    ]
+    )
+    if request.destination is not None:
+        return list(named)
     # Patterns can repeat a value so often that allocating the reply would end the server.
-    if request.destination is None:
-        size = sum(map(len, filter(None, values)))
-        check_reply_size(size, reply_bytes_max(context))
-        if size > (limit := context.settings.proto_max_bulk_len_bytes):
+    # Each read of a paged string makes a copy, so the size is checked after each value.
+    bytes_max, limit = reply_bytes_max(context), context.settings.proto_max_bulk_len_bytes
+    values, size = [], 0
+    for one in named:
+        size += len(one or b"")
+        check_reply_size(size, bytes_max)
+        if size > limit:
             raise CommandError(reply_too_long(limit))
+        values.append(one)
     return values
 
 

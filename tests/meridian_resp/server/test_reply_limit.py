@@ -35,6 +35,7 @@ def server() -> SimulatedServer:
     for start in ("SET k", "HSET h f", "SADD set", "XADD s 1-1 f", "SETRANGE paged 100000"):
         server.ask(client, request(*start.split(), VALUE))
     server.ask(client, "XGROUP CREATE s g 0")
+    server.ask(client, "RPUSH list paged")
     server.ask(client, SET_LIMIT)
     return server
 
@@ -50,6 +51,9 @@ def server() -> SimulatedServer:
         "XCLAIM s g c 0" + " 1-1" * 1000 + " FORCE",
         "SRANDMEMBER set -1000",
         "SORT set BY nosort" + " GET #" * 1000,
+        "SORT list BY nosort" + " GET *" * 1000,
+        "COMMAND DOCS" + " client" * 5000,
+        "COMMAND INFO" + " client" * 5000,
     ],
     ids=lambda command: command[:10],
 )
