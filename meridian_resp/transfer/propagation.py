@@ -187,12 +187,12 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
     if commands is None:
         return None
     if edit.event != "xdel" and any(words[0] == b"XDEL" for words in commands):
-        # Trimming with ACKED keeps the highest deleted id, but XDEL raises it.
-        if not stream.deleted_id:
-            return None  # XSETID ignores 0-0
-        if stream.deleted_id < stream.last_id:
-            last_id, deleted_id = format_id(stream.last_id), format_id(stream.deleted_id)
-            commands.append([b"XSETID", key, last_id, b"MAXDELETEDID", deleted_id])
+        # Trimming with ACKED keeps the highest deleted id, but XDEL raises it. XSETID ignores 0-0,
+        # so the replica gets 0-1 in its place. The alternative is to send the whole stream.
+        deleted_id = stream.deleted_id or 1
+        if deleted_id < stream.last_id:
+            last_id = format_id(stream.last_id)
+            commands.append([b"XSETID", key, last_id, b"MAXDELETEDID", format_id(deleted_id)])
     return [*commands, trimming] if edit.trimmed else commands
 
 

@@ -103,7 +103,7 @@ def deletes_inside_document(command: list[bytes]) -> bool:
     return is_deletion and command[2] not in (b"$", b".")
 
 
-def without_limit(command: list[bytes]) -> list[bytes]:
+def with_exact_trimming(command: list[bytes]) -> list[bytes]:
     """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore.
 
     With DELREF or ACKED it is not always exact, so such a command gets the option `REPLAYED`.

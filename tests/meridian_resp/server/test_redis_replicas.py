@@ -105,7 +105,7 @@ async def test_trimming_with_a_mode_keeps_the_highest_deleted_id_of_a_replica(
     await client.ask("XGROUP CREATE s g $", "XCLAIM s g c 0 1 FORCE")
     await replica.commands()
     await client.ask("XTRIM s MINID 3 ACKED")
-    assert [one.split()[0] for one in await replica.commands()] == ["RESTORE"]
+    assert (await replica.commands())[1:-1] == ["XDEL s 2-0", "XSETID s 5-0 MAXDELETEDID 0-1"]
     await client.ask("XDEL s 3", "XTRIM s MINID 5 ACKED", "XTRIM s MINID 5 DELREF")
     assert "; ".join(await replica.commands()) == (
         "XDEL s 3; MULTI; XDEL s 4-0; XSETID s 5-0 MAXDELETEDID 3-0; EXEC;"

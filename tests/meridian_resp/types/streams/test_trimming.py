@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meridian_resp.transfer.received import without_limit
+from meridian_resp.transfer.received import with_exact_trimming
 from tests.harness.simulated_server import SimulatedServer
 
 
@@ -48,6 +48,6 @@ def test_a_command_of_a_primary_fails_unless_its_result_is_certain(
     server: SimulatedServer, command: str, length: int | None
 ) -> None:
     client = server.connect()
-    reply = server.ask(client, b" ".join(without_limit(command.encode().split())).decode())
+    reply = server.ask(client, b" ".join(with_exact_trimming(command.encode().split())).decode())
     assert (b"does not determine" in reply) == (length is None)
     assert server.ask(client, "XLEN s") == b":%d\r\n" % (length or 9)
