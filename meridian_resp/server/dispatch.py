@@ -590,7 +590,10 @@ class Dispatcher:
     def _limit_reply(self, reply: bytes, total_bytes: int) -> bytes:
         """Replaces a long reply by an error if its transaction has exceeded the output limit."""
         limit = reply_bytes_max(self._context)
-        if total_bytes <= limit or len(reply) <= _KEPT_REPLY_BYTES or type(reply) is not bytes:
+        if total_bytes <= limit or len(reply) <= _KEPT_REPLY_BYTES:
+            return reply
+        # Keep a failure visible. Subclasses like LastingReply matter if the tick is undone.
+        if reply.startswith(b"-") or type(reply) is not bytes:
             return reply
         return self.accounting.count_error(errors.reply_dropped(limit))
 

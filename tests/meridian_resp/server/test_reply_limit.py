@@ -75,6 +75,20 @@ def test_a_transaction_with_a_long_reply_is_executed_completely(server: Simulate
     assert server.ask(server.connect(), "GET n") == b"$4\r\n1000\r\n"
 
 
+def test_a_transaction_with_a_long_reply_keeps_its_errors(server: SimulatedServer) -> None:
+    client, text = server.connect(), "ERR " + "x" * 300
+    failing = request("EVAL", "return redis.error_reply(ARGV[1])", "0", text)
+    client.send(line("MULTI") + line("GET k") * 21 + failing + line("EXEC"))
+    server.step()
+    received = b""
+    while data := client.take():
+        received += data
+        server.step()
+    dropped, failed = received.splitlines()[-2:]
+    assert dropped.startswith(b"-ERR The command was executed, but")
+    assert failed == f"-{text}".encode()
+
+
 def test_the_calls_of_a_script_have_no_output_limit(server: SimulatedServer) -> None:
     script = request("EVAL", "return #redis.call('MGET', unpack(KEYS))", "30", *["k"] * 30)
     assert server.ask(server.connect(), script) == b":30\r\n"
