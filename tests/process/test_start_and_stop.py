@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.cluster_processes import wait_until
 from tests.harness.server_process import PATIENCE_S, Wire, free_port, launch, running
 from tests.harness.simulated_server import line, request
 
@@ -257,6 +258,7 @@ def test_a_stopping_server_leaves_the_files_of_its_successor(tmp_path: Path) -> 
         slow.socket.sendall(line("MGET k k k k k k k k"))
         assert slow.socket.recv(1) == b"*"
         old.process.terminate()
+        wait_until(lambda: not path.exists(), PATIENCE_S, "the socket is removed")
         with running(tmp_path / "new", *options) as new:
             assert old.process.poll() is None
             slow.socket.shutdown(socket.SHUT_RDWR)
