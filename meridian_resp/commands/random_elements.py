@@ -57,7 +57,7 @@ def random_elements(
 
 
 def _repeated(
-    context: Context, elements: Iterable[bytes], items: int, bytes_max: int
+    context: Context, elements: Iterable[bytes], items: int, output_bytes_max: int
 ) -> Generator[None, None, Reply]:
     limit = context.settings.proto_max_bulk_len_bytes
     pieces, part = [], [b"*%d\r\n" % items]
@@ -68,7 +68,7 @@ def _repeated(
             raise CommandError(reply_too_long(limit))
         part.append(element)
         if len(part) > SLICE_ELEMENTS or size - joined > _SLICE_BYTES:
-            check_reply_size(size, bytes_max)
+            check_reply_size(size, output_bytes_max)
             pieces.append(b"".join(part))
             part, joined = [], size
             yield

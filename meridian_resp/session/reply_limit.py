@@ -26,7 +26,8 @@ UNCHECKED_BYTES: Final = 1 << 20
 def reply_bytes_max(context: Context) -> int:
     """Returns the limit for the running command. Scripts and a primary's commands have none."""
     session, limit = context.session, context.settings.client_output_buffer_limit.normal.hard_bytes
-    if not limit or (isinstance(session, InternalSession) and session.origin[0] is None):
+    forwarded_by, _ = session.origin
+    if not limit or (isinstance(session, InternalSession) and forwarded_by is None):
         return sys.maxsize
     return limit
 

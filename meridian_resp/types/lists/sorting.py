@@ -212,11 +212,12 @@ def _values(
         return list(named)
     # Patterns can repeat a value so often that allocating the reply would end the server.
     # Each read of a paged string makes a copy, so the size is checked after each value.
-    bytes_max, limit = reply_bytes_max(context), context.settings.proto_max_bulk_len_bytes
+    output_bytes_max = reply_bytes_max(context)
+    limit = context.settings.proto_max_bulk_len_bytes
     values, size = [], 0
     for one in named:
         size += len(one or b"")
-        check_reply_size(size, bytes_max)
+        check_reply_size(size, output_bytes_max)
         if size > limit:
             raise CommandError(reply_too_long(limit))
         values.append(one)

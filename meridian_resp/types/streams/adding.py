@@ -182,7 +182,7 @@ class _Selection:
         leading: the number of removed entries before the first one that stays.
         scattered: the ids of the other removed entries.
         skipped: the number of entries that stay because they are pending.
-        acknowledged: the removals of pending entries.
+        delivery_removals: with DELREF, the removals of pending entries.
         may_exceed_redis: with MAXLEN, Redis may remove fewer entries. It stops at the end of a
             node of its tree if it has skipped more entries there than are still to remove.
     """
@@ -194,7 +194,7 @@ class _Selection:
     leading: int = 0
     scattered: list[int] = attrs.Factory(list)
     skipped: int = 0
-    acknowledged: list[ChangedElement] = attrs.Factory(list)
+    delivery_removals: list[ChangedElement] = attrs.Factory(list)
     may_exceed_redis: bool = False
 
     @classmethod
@@ -228,7 +228,7 @@ class _Selection:
         if groups and self.options.mode == b"ACKED":
             self.skipped += 1
             return
-        self.acknowledged += [group.delivery_removal(entry_id) for group in groups]
+        self.delivery_removals += [group.delivery_removal(entry_id) for group in groups]
         if self.skipped:
             self.scattered.append(entry_id)
         else:
@@ -261,7 +261,7 @@ def _trim(
         raise CommandError(_UNKNOWN_RESULT)
     for entry_id in found.scattered:
         stream.entries.get(entry_id)  # applying the edit must not read storage
-    records = [*found.acknowledged, *map(entry_removal, found.scattered)]
+    records = [*found.delivery_removals, *map(entry_removal, found.scattered)]
     _remove(context, arguments[1], stream, found.leading, records)
     return found.leading + len(found.scattered)
 
