@@ -322,7 +322,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "with a reply above the hard limit of `client-output-buffer-limit normal`",
         "execute the command and close the connection",
         "can return an error instead, and then change nothing; EXEC executes all its commands, "
-        "and replaces long replies beyond the limit by errors",
+        "and replaces long replies beyond the limit by errors. If its reply is still too long, "
+        "the connection is closed",
         "The reply is not built, and in a cluster another node may have the connection.",
     ),
     KnownDifference(

@@ -191,7 +191,8 @@ class Parameters(StorageParameters):
         Section.LIMITS,
         "Limit for the unread replies of a client, by class of client. The connection is closed"
         " at once above the hard size, and after the given seconds above the soft size. 0 means"
-        " no limit.",
+        " no limit. Commands such as MGET return an error instead if their reply exceeds both the"
+        " hard size of normal and 1 MB.",
     )
     repl_ping_replica_period_s: int = integer("repl-ping-replica-period", 10, 1, (1 << 31) - 1,
         Section.LIMITS, "Seconds between two PINGs to Redis replicas.",

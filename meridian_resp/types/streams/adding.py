@@ -65,7 +65,11 @@ TRIMMING: Final = (
     Argument("count", "integer", "LIMIT", optional=True, since="6.2.0"),
 )  # fmt: skip
 _MODE_HISTORY: Final = ("8.2.0", "First version with `KEEPREF`, `DELREF` and `ACKED`.")
-_UNKNOWN_RESULT: Final = "ERR the command does not determine which entries Redis has trimmed"
+_UNKNOWN_RESULT: Final = (
+    "ERR the command does not determine which entries Redis has trimmed. On the primary, trim with"
+    " MINID and without ~ or ="
+)
+_ACKED_COST: Final = " ACKED also examines the pending entries that it skips."
 
 
 def stream_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
@@ -282,7 +286,7 @@ def _remove(
 @command(
     "XADD", arity=-5, flags=Flag.WRITE | Flag.DENYOOM | Flag.FAST, group=Group.STREAM,
     since="5.0.0", summary="Appends an entry to a stream and returns its id. Can trim the stream.",
-    complexity="O(log N) for N entries, and the same for each entry that is trimmed.",
+    complexity="O(log N) for N entries, and the same for each trimmed entry." + _ACKED_COST,
     keys=[Keys(("RW", "update"), notes="It also deletes entries if it trims the stream.")],
     categories=["@stream"], tips=VARYING,
     arguments=[
@@ -351,7 +355,8 @@ def _allowed_ids(text: bytes, now_ms: int) -> tuple[int, int]:
 @command(
     "XTRIM", arity=-4, flags=Flag.WRITE, group=Group.STREAM, since="5.0.0",
     summary="Removes the oldest entries of a stream.",
-    complexity="O(M) for M removed entries.", keys=[DELETE], categories=["@stream"], tips=VARYING,
+    complexity="O(M) for M removed entries." + _ACKED_COST,
+    keys=[DELETE], categories=["@stream"], tips=VARYING,
     arguments=[KEY, Argument("trim", "block", arguments=TRIMMING), MODE],
     history=[("6.2.0", "First version with `MINID` and `LIMIT`."), _MODE_HISTORY],
     event=stream_events,
