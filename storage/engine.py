@@ -33,6 +33,7 @@ from storage.compaction.executor import InProcessExecutor, WorkerExecutor
 from storage.compaction.flusher import Flusher
 from storage.compaction.installer import Installer
 from storage.compaction.shares import SNAPSHOT_PERCENT, WHOLE_PERCENT
+from storage.directory_copies import copy_directory
 from storage.disk_space import DiskSpace
 from storage.filenames import LOCK, table_name
 from storage.group_logs import GroupLogs
@@ -311,6 +312,17 @@ class Engine:
             if self.store.seal_nowait():
                 return
             await trio.sleep(SPARE_POLL_S)
+
+    def copy_to(self, target: FileSystem) -> None:
+        """Writes a durable data directory with all that is appended, unless `target` is one.
+
+        Blocks the Trio thread, so no task can append to the log or remove a table meanwhile. It
+        copies the unflushed log, and the tables only if they cannot be linked.
+
+        Raises:
+            OSError, StorageError: the copy is incomplete. Another call starts it again.
+        """
+        copy_directory(self.store, self._table_set.state, target)
 
     def delay_s(self) -> float:
         """Returns how long writers should pause per tick: 0.0 unless the workers are behind."""

@@ -19,7 +19,7 @@ All methods block, and most may raise `OSError`. Trio tasks call slow ones in a 
 from __future__ import annotations
 
 import mmap
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, Self
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -110,6 +110,12 @@ class FileSystem(Protocol):
 
     def rename(self, source: str, target: str) -> None:
         """Renames a file atomically. An existing file with the new name is replaced."""
+
+    def link(self, name: str, target: Self) -> None:
+        """Gives a file the same name in another directory. Not all file systems can."""
+
+    def subdirectory(self, name: str) -> Self:
+        """Returns a directory within this one, durably created if it is missing."""
 
     def unlink(self, name: str) -> None: ...
 

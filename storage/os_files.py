@@ -283,6 +283,14 @@ class OsFileSystem:
     def rename(self, source: str, target: str) -> None:
         os.rename(self._path_to_change(source), self._path(target))
 
+    def link(self, name: str, target: OsFileSystem) -> None:
+        os.link(self._path(name), target._path(name))
+
+    def subdirectory(self, name: str) -> OsFileSystem:
+        files = OsFileSystem(self._path_to_change(name))
+        self.sync_dir()  # a killed process may have created it
+        return files
+
     def unlink(self, name: str) -> None:
         os.unlink(self._path_to_change(name))
 

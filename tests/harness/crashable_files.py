@@ -211,6 +211,7 @@ class CrashableFileSystem:
         on_call: see the module's docstring.
         capacity: bytes that all files together may have; None is no bound.
         trace: operations so far, as (operation, name).
+        subdirectories: separate disks, which clones do not include.
     """
 
     def __init__(self, capacity: int | None = None) -> None:
@@ -220,6 +221,7 @@ class CrashableFileSystem:
         self.on_call: Hook | None = None
         self.is_locked = False
         self.trace: list[tuple[str, str]] = []
+        self.subdirectories: dict[str, CrashableFileSystem] = {}
         self._entries: dict[str, Inode] = {}
         self._durable_entries: dict[str, Inode] = {}
         self._changes: list[Change] = []
@@ -304,6 +306,13 @@ class CrashableFileSystem:
     def rename(self, source: str, target: str) -> None:
         inode = self._inode(source)
         self._change("rename", target, {source: None, target: inode})
+
+    def link(self, name: str, target: CrashableFileSystem) -> None:
+        target._change("link", name, {name: self._inode(name)})
+
+    def subdirectory(self, name: str) -> CrashableFileSystem:
+        self.call("mkdir", name)
+        return self.subdirectories.setdefault(name, CrashableFileSystem())
 
     def unlink(self, name: str) -> None:
         self._inode(name)

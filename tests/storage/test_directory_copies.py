@@ -1,0 +1,82 @@
+"""A copy of an open directory has all records, or cannot be mistaken for one that has."""
+
+from __future__ import annotations
+
+import errno
+from contextlib import suppress
+from itertools import product
+from pathlib import Path
+from random import Random
+
+import trio
+from trio.abc import Clock
+
+from storage.engine import Engine
+from storage.filenames import CURRENT
+from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedCrash
+from tests.harness.failing_files import FailWhile, crash_at, fail_at
+from tests.storage.test_engine import options, put, running, versions
+
+
+async def fill(engine: Engine, version: int = 1) -> dict[bytes, int]:
+    """Leaves records in a table and in the log."""
+    for number in range(30):
+        put(engine, number, version)
+    await engine.flush()
+    for number in range(20, 90):
+        put(engine, number, version + 1)
+    return versions(engine)
+
+
+async def read(files: CrashableFileSystem) -> dict[bytes, int]:
+    async with running(files.crash_clone(Random(0), "dropped")) as engine:
+        return versions(engine)
+
+
+async def test_a_copy_is_complete_at_any_step_of_flushes(autojump_clock: Clock) -> None:
+    copies = []
+    async with running(CrashableFileSystem()) as engine:
+        for number in range(150):
+            put(engine, number % 70, number + 1, size=300)
+            await trio.lowlevel.checkpoint()
+            engine.copy_to(copy := CrashableFileSystem())
+            copies.append((copy, versions(engine)))
+        assert engine.statistics().flushes > 1
+    for copy, expected in copies:
+        assert await read(copy) == expected
+
+
+async def test_a_copy_can_be_interrupted_at_any_call(autojump_clock: Clock) -> None:
+    async with running(files := CrashableFileSystem()) as engine:
+        expected = await fill(engine)
+        engine.copy_to(whole := CrashableFileSystem())
+        interrupted = []
+        for call, is_crash in product(range(1, whole.calls + 1), (False, True)):
+            copy = CrashableFileSystem()
+            copy.on_call = crash_at(call) if is_crash else fail_at(call, errno.EIO)
+            with suppress(SimulatedCrash, OSError):
+                engine.copy_to(copy)
+            interrupted += [copy, *[copy.crash_clone(Random(call), mode) for mode in MODES]]
+        assert {copy.exists(CURRENT) for copy in interrupted} == {False, True}
+        for copy in interrupted:
+            copy.on_call = FailWhile(errno.EXDEV, lambda operation, _: operation == "link")
+            engine.copy_to(copy)
+    for copy in (*interrupted, files):
+        assert await read(copy) == expected
+
+
+async def test_a_real_copy_shares_tables_and_outlives_them(tmp_path: Path) -> None:
+    async with trio.open_nursery() as nursery:
+        engine = Engine(options(directory=str(tmp_path)))
+        await nursery.start(engine.run)
+        expected = await fill(engine)
+        engine.copy_to(engine.store.files.subdirectory("copy"))
+        tables = list((tmp_path / "copy").glob("*.sst"))
+        assert {table.stat().st_nlink for table in tables} == {2}
+        with trio.fail_after(60):
+            while any(table.stat().st_nlink == 2 for table in tables):
+                await fill(engine, 5)
+        copy = Engine(options(directory=str(tmp_path / "copy")))
+        await nursery.start(copy.run)
+        assert versions(copy) == expected
+        nursery.cancel_scope.cancel()
