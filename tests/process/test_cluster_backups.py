@@ -188,3 +188,29 @@ def test_a_member_that_is_down_is_named(
     wait_healthy(nodes)
     notes = [line for line in capsys.readouterr().out.splitlines() if line.startswith("note:")]
     assert any(f"(127.0.0.1:{down.gossip_port})" in note for note in notes)
+
+
+def test_a_backup_without_unserved_slots_is_never_taken_for_complete(
+    single: redis.Redis, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    backup = tmp_path / "backup"
+    with cluster_of(tmp_path, 1) as (node,), client_of(node.port) as client:
+        assert node.ask("CLUSTER ADDSLOTSRANGE 50 16000") == b"+OK"
+        assert ctl(client, "form") == 0
+        wait_until(lambda: all(it["leader"] for it in partitions(node)), 60, "slots are served")
+        client.mset(dict.fromkeys(TAGS, 1))
+        assert ctl(client, "backup", "--skip-unserved", backup) == 3
+        assert "it lacks the slots 0-49 16001-16383" in capfd.readouterr().err
+        client.delete(FIRST)
+        assert ctl(client, "restore", "--slots", "50-9000", backup) == 1
+        assert "already has keys in these slots" in capfd.readouterr().err
+        assert ctl(client, "restore", "--slots", "50-200", backup) == 0
+        assert client.get(FIRST) == b"1"
+    assert not (backup / "backup.manifest").exists()
+    assert ctl(single, "verify", backup) == 3
+    for options in ((), ("--skip-damaged",), ("--slots", "0-100"), ("--slots", "0")):
+        assert ctl(single, "restore", backup, *options) == 1
+    assert single.dbsize() == 0
+    assert ctl(single, "restore", backup, "--skip-unserved") == 3
+    assert single.dbsize() == len(TAGS)
+    assert ctl(single, "backup", "--skip-unserved", tmp_path / "whole") == 0

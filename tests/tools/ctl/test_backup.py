@@ -20,7 +20,7 @@ import pytest
 import redis
 
 from storage.errors import CorruptionError
-from storage.keys import element_key, metadata_key
+from storage.keys import element_key, metadata_key, slot_of
 from storage.records import Record, encode_record, encode_string, encode_tombstone
 from tests.harness.cluster_processes import wait_until
 from tests.harness.documents import hex_example
@@ -600,3 +600,40 @@ def test_the_documented_example() -> None:
     PartWriter(file := io.BytesIO(), ALL_SLOTS, [0], 0).add(block)
     assert file.getvalue() == hex_example("backup.md", "part")
     assert file.getvalue() == (GOLDEN / "slot_00000.part").read_bytes()
+
+
+def test_a_restore_of_slots_leaves_everything_else(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    fill(source, (0, 5))
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    wanted = {slot_of(b"hash1500"), *range(3000)}
+    target.mset({key: "newer" for key in source.keys("*") if slot_of(key) not in wanted})
+    before, saved = contents(target, (0, 5)), contents(source, (0, 5))
+    del saved["libraries"]
+    saved = {place: value for place, value in saved.items() if slot_of(place[1]) in wanted}
+    assert ctl(target, "restore", tmp_path / "b", "--slots", f"0-2999 {slot_of(b'hash1500')}") == 0
+    assert f"restored {len(saved)} of {len(saved)} keys" in capsys.readouterr().out
+    assert contents(target, (0, 5)) == before | saved
+
+
+def test_a_restore_of_slots_overwrites_keys_only_if_asked(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    for client, value in ((source, "older"), (target, "newer")):
+        client.select(5)
+        client.mset({"wanted": value, "other": value})
+    assert ctl(source, "backup", tmp_path / "b") == 0
+    restore = "restore", tmp_path / "b", "--slots", f"0,{slot_of(b'wanted')}"
+    assert ctl(target, *restore) == 1
+    assert 'has keys in these slots, such as "wanted"' in capsys.readouterr().err
+    assert target.get("wanted") == b"newer"
+    assert ctl(target, *restore, "--replace") == 0
+    assert target.mget("wanted", "other") == [b"older", b"newer"]
+
+
+@pytest.mark.parametrize("slots", ["", "all", "16384", "9-1"])
+def test_invalid_slots_restore_nothing(slots: str, target: redis.Redis, capsys: Capture) -> None:
+    with pytest.raises(SystemExit):
+        ctl(target, "restore", GOLDEN, "--slots", slots)
+    assert "expected slots or ranges" in capsys.readouterr().err

@@ -17,7 +17,7 @@ import msgspec
 from meridian_resp.transfer.backups import Opened
 from storage.codec import checksum
 from storage.errors import CorruptionError
-from storage.group_state import other_slots
+from storage.group_state import Slots, other_slots
 from storage.keys import SLOT_COUNT
 from tools.connection import Connection, ConnectionLost, ErrorReply, Request, as_list
 from tools.ctl.backup.files import (
@@ -45,6 +45,8 @@ _SLOW_S: Final = 0.05
 _PIPELINE_BLOCKS_MAX: Final = 16
 _PIPELINE_BYTES_MAX: Final = 8 << 20
 _EMPTY_BLOCK: Final = msgspec.msgpack.encode([])
+#: Only the leader of slot 0 makes sure that it has the definitions of all nodes.
+_UNCONFIRMED: Final = "slot 0 is not served, so the newest functions and indexes may be missing"
 
 
 class Fetching:
@@ -52,11 +54,18 @@ class Fetching:
 
     Args:
         bytes_per_s: limit of the transfer, before compression; 0 for none.
+        unserved: slots to leave out; not all.
     """
 
     def __init__(
-        self, connect: Callable[[], Connection], directory: str, pace: Pace, bytes_per_s: float
+        self,
+        connect: Callable[[], Connection],
+        directory: str,
+        pace: Pace,
+        bytes_per_s: float,
+        unserved: Slots = (),
     ) -> None:
+        self._unserved = unserved
         self._connect = connect
         self._directory = directory
         self._pace = pace
@@ -71,7 +80,7 @@ class Fetching:
         """Yields progress and damage. Raises Failure, ConnectionLost, ErrorReply or OSError."""
         try:
             self._connected()  # a wrong address is not retried
-            while missing := other_slots([part.slots for part in self._parts]):
+            while missing := self._missing():
                 self._parts.append((yield from self._fetch_with_retries(missing[0][0])))
                 yield from [key.line() for key in self._parts[-1].damaged]
                 check_damaged_count(sum([len(part.damaged) for part in self._parts]))
@@ -79,7 +88,8 @@ class Fetching:
             self._disconnect()
         first = self._first
         assert first is not None
-        yield from [Line(f"note: {note}", {"event": "note", "text": note}) for note in first.notes]
+        notes = [_UNCONFIRMED] if first.slots[0][0] else first.notes
+        yield from [Line(f"note: {note}", {"event": "note", "text": note}) for note in notes]
         return Manifest(
             cluster=first.cluster,
             libraries=first.libraries,
@@ -87,7 +97,11 @@ class Fetching:
             parts=self._parts,
             log=first.log or None,
             drafts=self._drafts,
+            unserved=self._unserved,
         )
+
+    def _missing(self) -> Slots:
+        return other_slots([self._unserved, *[part.slots for part in self._parts]])
 
     def _connected(self) -> Connection:
         if self._connection is None:
@@ -120,7 +134,10 @@ class Fetching:
                     )
                 attempts += 1
                 if attempts >= _ATTEMPTS_MIN and self._pace.clock() > deadline:
-                    raise Failure(f"slot {slot} cannot be read: {error}") from error
+                    text = f"slot {slot} cannot be read: {error}"
+                    if str(error).startswith(("CLUSTERDOWN", "NOQUORUM")) and not self._unserved:
+                        text += ". --skip-unserved takes the slots that are served"
+                    raise Failure(text) from error
                 self._pace.sleep(self._pace.interval_s)
 
     def _fetch(self, slot: int) -> Generator[Line, None, Part]:
@@ -157,8 +174,7 @@ class Fetching:
             raise Failure("the address now belongs to another server or cluster")
         if not opened.cluster:
             self._first = opened  # the libraries must be of the same time as the only part
-        missing = other_slots([part.slots for part in self._parts])
-        repeated = other_slots([missing, other_slots([opened.slots])])
+        repeated = other_slots([self._missing(), other_slots([opened.slots])])
         if repeated or not opened.slots or opened.slots[0][0] != slot:
             raise ErrorReply(f"TRYAGAIN The partition of slot {slot} has changed")
         return opened
@@ -205,7 +221,7 @@ class Fetching:
         """Keys are sorted by slot, so the share of slots estimates the share of data."""
         at = writer.contents.slot
         slots = sum([max(min(last + 1, at) - first, 0) for first, last in opened.slots])
-        slots += sum([count_slots(part.slots) for part in self._parts])
+        slots += SLOT_COUNT - count_slots(self._missing())
         counts = [writer.contents.counts, *[part.counts for part in self._parts]]
         keys = sum([sum(one.keys) for one in counts])
         written = writer.blocks.size_bytes + sum([part.size_bytes for part in self._parts])

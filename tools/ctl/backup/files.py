@@ -32,7 +32,7 @@ from tools.ctl.output import Failure, Line, quoted, readable
 
 FORMAT: Final = 1
 MANIFEST: Final = BACKUP_MANIFEST
-#: The name if keys are damaged, so that no script or older tool takes the backup for complete.
+#: The name if keys are missing, so that no script or older tool takes the backup for complete.
 INCOMPLETE_MANIFEST: Final = INCOMPLETE_BACKUP_MANIFEST
 PART_SUFFIX: Final = ".part"
 DRAFTS: Final = "drafts"
@@ -110,7 +110,10 @@ class Drafts(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """`cluster` is empty for a single server. Only its backup may have `log` and `drafts`."""
+    """`cluster` is empty for a single server. Only its backup may have `log` and `drafts`.
+
+    `unserved` has the slots that are in no part.
+    """
 
     cluster: str
     libraries: dict[str, bytes]
@@ -118,6 +121,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     indexes: dict[str, bytes] = {}
     log: Continuation | None = None
     drafts: Drafts | None = None
+    unserved: Slots = ()
 
     @property
     def keys(self) -> int:
@@ -163,7 +167,8 @@ def _last_line(body: bytes) -> bytes:
 def write_manifest(directory: str, manifest: Manifest) -> None:
     """Completes a backup whose parts are fsynced."""
     _check_coverage(manifest)
-    path = os.path.join(directory, INCOMPLETE_MANIFEST if manifest.damaged else MANIFEST)
+    is_incomplete = manifest.damaged or manifest.unserved
+    path = os.path.join(directory, INCOMPLETE_MANIFEST if is_incomplete else MANIFEST)
     with create(path + ".partial") as file:
         file.write(encode_manifest(manifest))
         file.flush()
@@ -197,8 +202,8 @@ def read_manifest(directory: str) -> Manifest:
 
 
 def _check_coverage(manifest: Manifest) -> None:
-    slots = [part.slots for part in manifest.parts]
-    if other_slots(slots) or sum(map(count_slots, slots)) != SLOT_COUNT:
+    slots = [manifest.unserved, *[part.slots for part in manifest.parts]]
+    if not manifest.parts or other_slots(slots) or sum(map(count_slots, slots)) != SLOT_COUNT:
         raise Failure("the parts of the backup do not cover each slot exactly once")
 
 

@@ -11,9 +11,10 @@ from typing import Final
 
 import attrs
 
+from cluster.slots import SlotSet
 from meridian_resp.search.definitions import decode_stored
 from storage.errors import CorruptionError
-from storage.keys import element_prefix, keyspace_id_of, user_key_of
+from storage.keys import element_prefix, keyspace_id_of, slot_of, user_key_of
 from storage.records import HEADER_BYTES, generation_of
 from tools.connection import ErrorReply, Request, as_list
 from tools.ctl.backup.files import (
@@ -67,6 +68,14 @@ def check(
     return keys
 
 
+def select_parts(manifest: Manifest, slots: SlotSet) -> Manifest:
+    """Returns the parts that have some of the slots, without functions and indexes."""
+    parts = [part for part in manifest.parts if slots & SlotSet(part.slots)]
+    if not parts:
+        raise Failure("the backup has none of these slots")
+    return Manifest(cluster=manifest.cluster, libraries={}, parts=parts)
+
+
 def check_fit(manifest: Manifest, server: Server) -> None:
     """Raises Failure if the server would refuse some of the keys."""
     counts = [part.counts for part in manifest.parts]
@@ -97,11 +106,17 @@ class _Key:
 
 
 class Restoring:
-    """Restores one checked backup, without its damaged keys."""
+    """Restores slots of one checked backup. `damaged` has the damaged keys of these slots."""
 
     def __init__(
-        self, server: Server, directory: str, manifest: Manifest, damaged: Collection[DamagedKey]
+        self,
+        server: Server,
+        directory: str,
+        manifest: Manifest,
+        slots: SlotSet,
+        damaged: Collection[DamagedKey],
     ) -> None:
+        self._slots = frozenset(slots)
         self._damaged = {(key.database, key.name) for key in damaged}
         self._server = server
         self._directory = directory
@@ -110,7 +125,7 @@ class Restoring:
         #: The requests that are not sent yet, by database.
         self._batch: dict[int, list[Request]] = {}
         self._batch_requests = self._batch_bytes = 0
-        self._done_bytes = self._keys = self._expired = 0
+        self._done_bytes = self._keys = self._expired = self._unwanted = 0
         self._selected: int | None = None
 
     def run(self) -> Iterator[Line]:
@@ -126,9 +141,10 @@ class Restoring:
         self._restore_indexes()
         if (evicted := server.evicted_keys() - evicted) > 0:
             raise Failure(f"the server has evicted {plural(evicted, 'key')}; raise maxmemory")
-        if self._keys + self._expired + len(self._damaged) != manifest.keys:
+        wanted = manifest.keys - self._unwanted
+        if self._keys + self._expired + len(self._damaged) != wanted:
             raise Failure("the backup has changed since it was checked")
-        text = f"restored {self._keys} of {plural(manifest.keys, 'key')}"
+        text = f"restored {self._keys} of {plural(wanted, 'key')}"
         text += f"; function libraries: {len(manifest.libraries)}" if manifest.libraries else ""
         text += f"; indexes: {len(manifest.indexes)}" if manifest.indexes else ""
         text += f"; {self._expired} had expired" if self._expired else ""
@@ -152,7 +168,7 @@ class Restoring:
     def _restore(self, part: Part) -> Iterator[Line]:
         databases = {keyspace: number for number, keyspace in enumerate(part.keyspaces)}
         key: _Key | None = None
-        skipped = b""  # the last damaged key; the keys of its elements begin with it
+        skipped = b""  # the last key that was left out; the keys of its elements begin with it
         for block, piece in read_blocks(self._directory, part):
             for storage_key, record in decode_block(block):
                 if key is not None and key.prefix and storage_key.startswith(key.prefix):
@@ -163,7 +179,9 @@ class Restoring:
                 if key is not None:
                     self._end_key(key)
                 database, name = databases[keyspace_id_of(storage_key)], user_key_of(storage_key)
-                if (database, name) in self._damaged:
+                is_unwanted = slot_of(name) not in self._slots
+                if is_unwanted or (database, name) in self._damaged:
+                    self._unwanted += is_unwanted
                     key, skipped = None, storage_key
                     continue
                 generation = generation_of(record)

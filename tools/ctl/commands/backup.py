@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from cluster.slots import ALL_SLOTS, SlotSet, slot_of
 from storage.os_files import sync_directory
 from tools.connection import as_list
 from tools.ctl.backup.fetching import Fetching
@@ -19,17 +20,18 @@ from tools.ctl.backup.files import (
     read_manifest,
     write_manifest,
 )
-from tools.ctl.backup.restoring import Restoring, check, check_fit
+from tools.ctl.backup.restoring import Restoring, check, check_fit, select_parts
+from tools.ctl.cluster import Cluster
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
-from tools.ctl.output import Failure, Line, Value, plural, size
+from tools.ctl.output import Failure, Line, Value, plural, quoted, size
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.server import TIMEOUT_S, Server, explained
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
-#: The exit code if all was done except for the damaged keys.
+#: The exit code if all was done except for damaged keys or unserved slots.
 INCOMPLETE: Final = 3
 
 
@@ -55,7 +57,22 @@ def add(commands: Commands) -> None:
         action="store_true",
         help="allow a server that has keys or functions, and overwrite those with the same names",
     )
+    command.add_argument(
+        "--slots",
+        type=_parse_slots,
+        help='restore only the keys of these slots, such as "0-99 200", and no functions or'
+        " indexes; the server may have keys in other slots",
+    )
     _add_skipping(command)
+
+
+def _parse_slots(text: str) -> SlotSet:
+    with suppress(ValueError):
+        if slots := SlotSet.parse(text.replace(",", " ")):
+            return slots
+    raise argparse.ArgumentTypeError(
+        f'expected slots or ranges within {ALL_SLOTS}, such as "0-99 200", but got "{text}"'
+    )
 
 
 def _add_skipping(command: argparse.ArgumentParser) -> None:
@@ -63,6 +80,12 @@ def _add_skipping(command: argparse.ArgumentParser) -> None:
         "--skip-damaged",
         action="store_true",
         help=f"list damaged keys and go on without them; the exit code is then {INCOMPLETE}",
+    )
+    command.add_argument(
+        "--skip-unserved",
+        action="store_true",
+        help="go on without slots that have no leader when the backup begins; the exit code is"
+        f" then {INCOMPLETE}",
     )
 
 
@@ -72,14 +95,27 @@ def run_backup(options: argparse.Namespace) -> Iterator[Line]:
         raise Failure("--rate-max must not be negative", 2)
     directory, open_connection = options.directory, partial(connect, options, timeout_s=TIMEOUT_S)
     with explained("No backup was written"), _new_directory(directory):
-        fetching = Fetching(open_connection, directory, Pace(), options.rate_max * (1 << 20))
+        unserved = _find_unserved(options) if options.skip_unserved else SlotSet()
+        bytes_per_s = options.rate_max * (1 << 20)
+        fetching = Fetching(open_connection, directory, Pace(), bytes_per_s, unserved.ranges)
         manifest = yield from fetching.run()
         damaged = len(manifest.damaged)
         if not options.skip_damaged:
             _refuse_damaged(damaged)
         write_manifest(directory, manifest)
     yield _summary("backed up", {"event": "backed_up"}, manifest, damaged)
-    _report_incomplete("backup", damaged)
+    _report_incomplete("backup", damaged, unserved)
+
+
+def _find_unserved(options: argparse.Namespace) -> SlotSet:
+    with connect(options, timeout_s=TIMEOUT_S) as connection:
+        if connection.info("cluster").get("cluster_enabled") != "1":
+            return SlotSet()
+        partitions = Cluster(connection).map().partitions
+    served = SlotSet.union(SlotSet.parse(it.slots) for it in partitions if it.leader)
+    if not served:
+        raise Failure("no slot is served; see meridian-ctl status")
+    return ALL_SLOTS - served
 
 
 def _refuse_damaged(count: int) -> None:
@@ -87,10 +123,11 @@ def _refuse_damaged(count: int) -> None:
         raise Failure(f"found {plural(count, 'damaged key')}; --skip-damaged takes all others")
 
 
-def _report_incomplete(what: str, count: int) -> None:
-    if count:
-        text = f"the {what} is incomplete: it lacks {plural(count, 'damaged key')}"
-        raise Failure(text, INCOMPLETE)
+def _report_incomplete(what: str, damaged: int, unserved: SlotSet) -> None:
+    lacking = [plural(damaged, "damaged key")] if damaged else []
+    lacking += [f"the slots {unserved}"] if unserved else []
+    if lacking:
+        raise Failure(f"the {what} is incomplete: it lacks {' and '.join(lacking)}", INCOMPLETE)
 
 
 @contextmanager
@@ -125,26 +162,36 @@ def run_verify(directory: str) -> Iterator[Line]:
     if not listed.issuperset((key.database, key.name) for key in damaged):
         found = plural(len(damaged), "damaged key")
         raise Failure(f"found {found}; restore --skip-damaged takes all others")
-    text = "the rest of the backup is intact:" if damaged else "the backup is intact:"
-    yield _summary(text, {"intact": not damaged}, manifest, len(damaged))
-    _report_incomplete("backup", len(damaged))
+    is_whole = not (damaged or manifest.unserved)
+    text = "the backup is intact:" if is_whole else "the rest of the backup is intact:"
+    yield _summary(text, {"intact": is_whole}, manifest, len(damaged))
+    _report_incomplete("backup", len(damaged), SlotSet(manifest.unserved))
 
 
 def run_restore(options: argparse.Namespace) -> Iterator[Line]:
-    """Writes nothing before the whole backup is checked."""
+    """Writes nothing before all the files that it needs are checked."""
+    slots: SlotSet = options.slots or ALL_SLOTS
     with explained("Nothing was restored"):
         manifest = read_manifest(options.directory)
+        unserved = slots & SlotSet(manifest.unserved)
+        if options.slots:
+            manifest = select_parts(manifest, slots)
+        if unserved and not options.skip_unserved:
+            raise Failure(
+                f"the backup lacks the slots {unserved}; --skip-unserved takes all others"
+            )
         with _target(options, manifest):
             pass  # find problems of the target before the long check
         damaged = yield from check(options.directory, manifest, Pace())
+        damaged = [key for key in damaged if slot_of(key.name) in slots]
         if not options.skip_damaged:
             _refuse_damaged(len(damaged))
     with (
         _target(options, manifest) as server,
         explained("The restore is incomplete. Run it again with --replace"),
     ):
-        yield from Restoring(server, options.directory, manifest, damaged).run()
-    _report_incomplete("restore", len(damaged))
+        yield from Restoring(server, options.directory, manifest, slots, damaged).run()
+    _report_incomplete("restore", len(damaged), unserved)
 
 
 @contextmanager
@@ -155,7 +202,13 @@ def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]
         server = Server(connection, Pace())
         server.require_primary()
         check_fit(manifest, server)
-        if not options.replace:
+        if options.slots and not options.replace:
+            if (key := server.find_key(options.slots)) is not None:
+                raise Failure(
+                    f"the server already has keys in these slots, such as {quoted(key)}."
+                    " --replace allows that, and overwrites those that the backup has"
+                )
+        elif not options.replace:
             if server.used_databases():
                 raise Failure("the server already has keys; --replace allows that")
             if as_list(server.call("FUNCTION", "LIST")):
@@ -180,7 +233,7 @@ def _summary(text: str, data: dict[str, Value], manifest: Manifest, damaged: int
     facts: dict[str, Value] = {
         "keys": keys, "libraries": len(manifest.libraries), "bytes": manifest.size_bytes,
         "parts": len(times), "first_time_ms": min(times), "last_time_ms": max(times),
-        "damaged": damaged,
+        "damaged": damaged, "unserved": str(SlotSet(manifest.unserved)),
     }  # fmt: skip
     text = f"{text} {plural(keys, 'key')}, {size(manifest.size_bytes)}, {when} UTC"
     return Line(text, data | facts)

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
+from cluster.slots import SlotSet, slot_of
 from meridian_resp.transfer.backups import OUTDATED_REPLICA
 from meridian_resp.transfer.psync import LinkError
 from meridian_resp.transfer.rdb import RdbError
@@ -113,6 +114,22 @@ class Server:
         if self.is_cluster:
             return [0] if next(self.scan(0), None) else []
         return [int(name.removeprefix("db")) for name in self.connection.info("keyspace")]
+
+    def find_key(self, slots: SlotSet) -> bytes | None:
+        """Returns a key of any database that is in one of the slots."""
+        for database in [0] if self.is_cluster else self.used_databases():
+            self.call("SELECT", database)
+            for first, last in slots.ranges:
+                cursor = first << 32  # the upper half of a cursor is its slot
+                while cursor >> 32 <= last:
+                    following, keys = as_list(self.call("SCAN", cursor))
+                    for key in map(as_bytes, as_list(keys)):
+                        if slot_of(key) in slots:
+                            return key
+                    cursor = int(as_bytes(following))
+                    if not cursor:
+                        break
+        return None
 
     def scan(self, database: int) -> Iterator[list[bytes]]:
         """Selects a database, and yields its keys in batches. No key occurs twice."""
