@@ -35,6 +35,7 @@ from cluster import ClusterError
 from cluster.journal.identity_file import DISPLAY_NAME
 from cluster.journal.journal import DIRECTORY_NAME
 from cluster.node import open_node
+from cluster.safety_copies import log_safety_copies
 from cluster.transport.network import listen_failure
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.commands.server.persistence import redis_files
@@ -380,6 +381,7 @@ async def _serve(
     )
     data.require_one_database()
     _look_for_own_keys(engine, keyspace.undivided, settings.dir)
+    log_safety_copies(settings.dir)
     options = cluster_options(settings)
     cluster = await open_node(assignment.adjust(options) if assignment else options, io, data)
     parts = ClusterParts(cluster, cluster.peers, boot_id(settings.dir))

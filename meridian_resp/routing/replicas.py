@@ -22,6 +22,7 @@ from cluster.replication.copies import Adopted
 from cluster.replication.quorum_waits import Failed, Failure
 from cluster.replication.replicator import Replicator
 from cluster.replication.sender import Write
+from cluster.safety_copies import save_moved_partitions
 from cluster.slots import SLOT_COUNT
 from cluster.transfers import Transfers
 from meridian_resp.config.component_options import replication_options
@@ -238,6 +239,8 @@ class Replicas:
             self._is_store_busy |= bool(self.core.state.installing)
             self._transferring.cancel()
             self.core, self.transfers = self._new_core()
+        if cluster_map is not None:
+            save_moved_partitions(self.core.state, cluster_map, self._engine)
         self.map = cluster_map
         self._place()
 

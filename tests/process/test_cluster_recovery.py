@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.slots import SlotSet, slot_of
+from cluster.slots import ALL_SLOTS, SlotSet, slot_of
 from tests.harness.cluster_processes import (
     ClusterProcess,
     agree,
@@ -108,6 +108,11 @@ def read_all(node: ClusterProcess) -> list[bytes]:
 def voting_slots(node: ClusterProcess) -> SlotSet:
     own, partitions = document(node)["node"], document(node, "MAP")["partitions"]
     return SlotSet.union(SlotSet.parse(p["slots"]) for p in partitions if own in p["voters"])
+
+
+def served_slots(node: ClusterProcess) -> SlotSet:
+    partitions = document(node, "MAP")["partitions"]
+    return SlotSet.union(SlotSet.parse(p["slots"]) for p in partitions if p["leader"])
 
 
 def accept_loss(asked: ClusterProcess, ids: list[str]) -> None:
@@ -215,6 +220,59 @@ def test_backups_from_a_rolling_restart_are_restored(tmp_path: Path) -> None:
         # Each partition continues from the newest of its three backups.
         assert {old[0].ask(f"GET key:{number}") for number in range(KEYS)} == {b"2", b"3"}
         assert ctl(newest, "repair") == 0
+
+
+@pytest.mark.extended
+def test_keys_of_a_moved_partition_return_from_a_safety_copy(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """Follows "Safety copies" in docs/cluster.md. The restored directories are the only ones."""
+    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1")
+    with cluster_of(tmp_path, 3, options=options) as nodes:
+        join(*nodes)
+        wait_settled(nodes[0], 0)
+        former, voter, intact = nodes
+        ids = [document(node)["node"] for node in (former, voter)]
+        write_all(intact, "1")
+        for node in (former, voter):
+            node.stop()
+            shutil.copytree(node.directory, tmp_path / f"backup{node.number}")
+            node.start()
+            wait_healthy(nodes)
+        moved = voting_slots(former)
+        assert ctl(intact, "drain", ids[0], "--wait") == 0
+        wait_settled(intact, KEYS)
+        moved &= voting_slots(voter)
+        for node in (former, voter):
+            node.kill()
+            shutil.rmtree(node.directory)
+            shutil.move(tmp_path / f"backup{node.number}", node.directory)
+        accept = "recover", "--yes", "--accept-old-copy", *ids
+        wait_until(lambda: ctl(intact, *accept) == 0, 60, "the copies are accepted", pause_s=1)
+        former.start()
+        voter.start()
+        wait_until(lambda: served_slots(intact) == ALL_SLOTS - moved, 60, "the rest is served")
+        kept = [n for n in range(KEYS) if slot_of(b"key:%d" % n) not in moved]
+        assert 0 < len(kept) < KEYS
+        for number in kept:
+            assert intact.ask(f"SET key:{number} 2") == b"+OK"
+        served, saved = str(tmp_path / "served"), str(tmp_path / "saved")
+        assert ctl(intact, "backup", "--skip-unserved", served) == 3
+        assert f"it lacks the slots {moved}\n" in capfd.readouterr().err
+        wait_until(lambda: any(former.directory.glob("safety-copy-*/CURRENT")), 60, "saved")
+
+    (copy,) = former.directory.glob("safety-copy-*")
+    shutil.copytree(copy, tmp_path / "rescue" / "n0")
+    with cluster_of(tmp_path / "rescue", 1, options=("--cluster-name", "rescue")) as (rescue,):
+        assert ctl(rescue, "form") == 0
+        wait_until(lambda: not moved - served_slots(rescue), 60, "the copy is served")
+        assert ctl(rescue, "backup", "--skip-unserved", saved) == 3
+    (tmp_path / "new").mkdir()
+    with cluster_of(tmp_path / "new", 1, options=OPTIONS) as (new,):
+        form([new])
+        assert ctl(new, "restore", "--skip-unserved", served) == 3
+        assert ctl(new, "restore", "--slots", str(moved), saved) == 0
+        assert read_all(new) == [b"2" if n in kept else b"1" for n in range(KEYS)]
 
 
 def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:

@@ -1,0 +1,106 @@
+"""A restored node saves its keys before it drops partitions that have moved away."""
+
+from __future__ import annotations
+
+import errno
+from random import Random
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from cluster.errors import ClusterStopped
+from cluster.metadata.commands import AcceptOldCopy
+from cluster.metadata.member_changes import accept_old_copy
+from cluster.transfers import RECLAIM_AFTER_S
+from storage.engine import Engine
+from storage.keys import is_system_key, user_key_of
+from tests.harness.failing_files import FailWhile
+from tests.harness.fake_cluster import node_id
+from tests.harness.joined_servers import JoinedServers
+from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow
+from tests.sim.replication.maps import Maps
+from tests.storage.test_engine import running, versions
+
+UNFLUSHED = f"{{{TAG}}}unflushed"
+STORED = {*MANY, UNFLUSHED}
+
+
+def keys_of(engine: Engine) -> set[str]:
+    return {user_key_of(key).decode() for key in versions(engine) if not is_system_key(key)}
+
+
+async def miss(servers: JoinedServers, change: str, *, is_restored: bool = True) -> Maps:
+    """Changes partition 1 while server 3 is down."""
+    maps = await fill(servers)
+    await servers.ask(1, f"CONSISTENCY ALL SET {UNFLUSHED} 1")
+    await follow(servers, maps)  # the server logs that this write is committed
+    servers.kill(3)
+    if change == "move":
+        maps.move(1, map(node_id, (1, 2, 4)))
+    elif change == "split":
+        maps.split(1)
+    await follow(servers, maps)
+    if is_restored:
+        maps.change(members=accept_old_copy(maps.newest, AcceptOldCopy(node_id(3))).members)
+        servers.set_map(maps.newest)
+    return maps
+
+
+@pytest.mark.parametrize("change", ["move", "split"])
+@pytest.mark.parametrize("is_map_late", [False, True])
+async def test_the_keys_are_saved(
+    change: str, is_map_late: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await miss(servers, change)
+    await servers.start(3, is_confirmed=False)
+    if is_map_late:
+        servers.isolate(3)
+        servers[3].cluster.set_map(maps.all[0])
+        await trio.sleep(5)
+        servers.heal()
+    await follow(servers, maps)
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    assert keys_of(servers[3].engine) == (set() if change == "move" else STORED)
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == STORED
+
+
+async def test_a_node_that_was_only_down_saves_nothing(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await miss(servers, "move", is_restored=False)
+    await servers.start(3)
+    assert not servers[3].files.subdirectories
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+async def test_a_move_after_the_restore_saves_nothing(
+    is_down: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await miss(servers, "nothing")
+    await servers.start(3)
+    await follow(servers, maps)
+    if is_down:
+        servers.kill(3)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    if is_down:
+        await servers.start(3)
+    assert not servers[3].files.subdirectories
+
+
+async def test_nothing_is_dropped_if_the_keys_cannot_be_saved(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await miss(servers, "move")
+    await servers.start(3, is_confirmed=False)
+    servers[3].files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
+    with pytest.raises(ClusterStopped, match="No space left"):
+        servers[3].cluster.set_map(maps.newest)
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    assert keys_of(servers[3].engine) == STORED
+    servers.kill(3)
+    await servers.start(3)
+    assert servers[3].files.subdirectories
