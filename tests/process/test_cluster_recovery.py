@@ -269,7 +269,8 @@ def test_keys_of_a_moved_partition_return_from_a_safety_copy(
         assert ctl(rescue, "backup", "--skip-unserved", saved) == 3
     (tmp_path / "new").mkdir()
     with cluster_of(tmp_path / "new", 1, options=OPTIONS) as (new,):
-        form([new])
+        assert ctl(new, "form") == 0
+        wait_healthy([new])
         assert ctl(new, "restore", "--skip-unserved", served) == 3
         assert ctl(new, "restore", "--slots", str(moved), saved) == 0
         assert read_all(new) == [b"2" if n in kept else b"1" for n in range(KEYS)]
