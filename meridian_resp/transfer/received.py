@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -25,6 +26,11 @@ OF_REDISEARCH: Final = frozenset(
     b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
     b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
 )
+_OPERATORS: Final = ([b"="], [b"~"])
+#: The options of XADD and XTRIM, with the number of their values.
+_STREAM_OPTIONS: Final = {
+    b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"NOMKSTREAM": 0, **dict.fromkeys(MODES, 0),
+}  # fmt: skip
 
 
 @attrs.define
@@ -106,22 +112,22 @@ def deletes_inside_document(command: list[bytes]) -> bool:
 def with_exact_trimming(command: list[bytes]) -> list[bytes]:
     """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore.
 
-    With DELREF or ACKED it is not always exact, so such a command gets the option `REPLAYED`.
+    With DELREF or ACKED it is not always exact. These commands get the option `REPLAYED`:
+
+    * `MINID = ms-seq`, which is also the form in which Redis sends `MINID ~`.
+    * MAXLEN with ACKED, unless LIMIT shows that Redis has replaced `~` by the resulting length.
     """
     if command[0] not in (b"XADD", b"XTRIM"):
         return command
-    head, at = command[:2], 2
-    while at < len(command):
-        word = command[at].upper()
-        if word in (b"MAXLEN", b"MINID", b"LIMIT"):
-            length = 3 if command[at + 1 : at + 2] in ([b"="], [b"~"]) else 2
-        elif word == b"NOMKSTREAM" or word in MODES:
-            length = 1
-        else:
-            break
-        if word != b"LIMIT":
-            head += command[at : at + length]
-        if word in GROUP_MODES:
-            head.append(REPLAYED)
-        at += length
-    return head + command[at:]
+    options, at = dict[bytes, list[bytes]](), 2
+    while at < len(command) and (word := command[at].upper()) in _STREAM_OPTIONS:
+        has_operator = word in (b"MAXLEN", b"MINID") and command[at + 1 : at + 2] in _OPERATORS
+        end = at + 1 + has_operator + _STREAM_OPTIONS[word]
+        options[word], at = command[at:end], end
+    was_approximate = options.pop(b"LIMIT", None) is not None
+    if minid := options.get(b"MINID"):
+        is_exact = b"=" not in minid or b"-" not in minid[-1]
+    else:
+        is_exact = was_approximate or b"ACKED" not in options
+    mark = [] if is_exact or options.keys().isdisjoint(GROUP_MODES) else [REPLAYED]
+    return [*command[:2], *mark, *chain.from_iterable(options.values()), *command[at:]]

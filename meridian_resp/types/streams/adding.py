@@ -67,7 +67,7 @@ TRIMMING: Final = (
 _MODE_HISTORY: Final = ("8.2.0", "First version with `KEEPREF`, `DELREF` and `ACKED`.")
 _UNKNOWN_RESULT: Final = (
     "ERR the command does not determine which entries Redis has trimmed. On the primary, trim with"
-    " MINID and without ~ or ="
+    " MINID and without ~ or =, or with MAXLEN ~ and LIMIT"
 )
 _ACKED_COST: Final = " ACKED also examines the pending entries that it skips."
 
@@ -187,8 +187,11 @@ class _Selection:
         scattered: the ids of the other removed entries.
         skipped: the number of entries that stay because they are pending.
         delivery_removals: with DELREF, the removals of pending entries.
-        may_exceed_redis: with MAXLEN, Redis may remove fewer entries. It stops at the end of a
-            node of its tree if it has skipped more entries there than are still to remove.
+        is_uncertain: with `REPLAYED`, Redis may have removed other entries.
+            With MAXLEN, it stops at the end of a node of its tree if it has skipped more entries
+            there than are still to remove. For `MINID ~`, it sends the id with which its first
+            remaining node begins, although it may have removed entries from that id on.
+        has_skipped_below: with MINID, an entry below the id stays, so Redis has not replaced it.
     """
 
     stream: Stream
@@ -199,7 +202,8 @@ class _Selection:
     scattered: list[int] = attrs.Factory(list)
     skipped: int = 0
     delivery_removals: list[ChangedElement] = attrs.Factory(list)
-    may_exceed_redis: bool = False
+    is_uncertain: bool = False
+    has_skipped_below: bool = False
 
     @classmethod
     def scan(cls, stream: Stream, options: _Options, length: int) -> Steps[_Selection]:
@@ -207,9 +211,9 @@ class _Selection:
         if options.strategy == b"MAXLEN":
             excess, highest_id = max(length - options.threshold, 0), ID_MAX
         else:
-            excess, highest_id = length, options.threshold - 1
+            excess, highest_id = length, ID_MAX if options.is_replayed else options.threshold - 1
         if options.mode == b"ACKED":
-            highest_id = min(highest_id, *[group.last_id for group in stream.groups.values()])
+            highest_id = min([highest_id, *[group.last_id for group in stream.groups.values()]])
         made = cls(stream, options, min(excess, options.removed_max or excess), highest_id)
         start, most = 0, slice_length(len(stream), stream.content_bytes)
         while made.excess and start <= highest_id:
@@ -229,15 +233,20 @@ class _Selection:
         if not self.excess or entry_id > self.highest_id:
             return
         groups = [group for group in self.stream.groups.values() if group.pending.get(entry_id)]
+        is_beyond = self.options.strategy == b"MINID" and entry_id >= self.options.threshold
         if groups and self.options.mode == b"ACKED":
             self.skipped += 1
+            self.has_skipped_below |= not is_beyond
+            return
+        if is_beyond:
+            self.is_uncertain, self.excess = not self.has_skipped_below, 0
             return
         self.delivery_removals += [group.delivery_removal(entry_id) for group in groups]
         if self.skipped:
             self.scattered.append(entry_id)
         else:
             self.leading += 1
-        self.may_exceed_redis = self.options.strategy == b"MAXLEN" and self.skipped > self.excess
+        self.is_uncertain = self.options.strategy == b"MAXLEN" and self.skipped > self.excess
         self.excess -= 1
 
 
@@ -249,10 +258,7 @@ def _trim(
     added_id: int | None = None,
 ) -> int:
     """Returns the number of removed entries. Unlike XDEL, it keeps `Stream.deleted_id`."""
-    # Redis sends `MINID ~` as `MINID =`, but with `GROUP_MODES` the id can be too low.
-    if options.is_replayed and (options.strategy, options.operator) == (b"MINID", b"="):
-        raise CommandError(_UNKNOWN_RESULT)
-    if options.mode not in GROUP_MODES or not stream.groups:
+    if not options.is_replayed and (options.mode not in GROUP_MODES or not stream.groups):
         count = options.excess(stream, added_id)
         _remove(context, arguments[1], stream, count, ())
         return count
@@ -261,7 +267,7 @@ def _trim(
     found = compute(context, arguments, arguments[1:2], length, steps)
     if added_id is not None:
         found.examine(added_id)
-    if options.is_replayed and found.may_exceed_redis:
+    if options.is_replayed and found.is_uncertain:
         raise CommandError(_UNKNOWN_RESULT)
     for entry_id in found.scattered:
         stream.entries.get(entry_id)  # applying the edit must not read storage

@@ -39,6 +39,14 @@ def test_a_limited_trim_has_one_event_and_is_no_deletion(
         ("XTRIM s MAXLEN 8 ACKED", 8),
         ("XTRIM s MAXLEN 1 ACKED", 2),
         ("XADD s MINID = 6-0 10 ACKED LIMIT", 5),
+        ("XTRIM s MAXLEN = 7 LIMIT 0 ACKED", 7),
+        ("XTRIM s MINID = 6 DELREF", 4),
+        ("XTRIM s MINID = 6-0 ACKED", 6),
+        (f"XTRIM s MINID = {2**64 - 1}-{2**64 - 1} DELREF", 0),
+        ("XADD s ACKED MINID = 10-0 10 f v", 3),
+        ("XADD s DELREF MINID = 10-0 11 f v", None),
+        ("XTRIM s MINID = 6-0 DELREF", None),
+        ("XTRIM s MAXLEN = 7 ACKED", None),
         ("XTRIM s MAXLEN 7 ACKED", None),
         ("XTRIM s MINID = 2-0 acked", None),
         ("XADD s DELREF MINID = 1-0 10 f v", None),
@@ -50,4 +58,13 @@ def test_a_command_of_a_primary_fails_unless_its_result_is_certain(
     client = server.connect()
     reply = server.ask(client, b" ".join(with_exact_trimming(command.encode().split())).decode())
     assert (b"does not determine" in reply) == (length is None)
-    assert server.ask(client, "XLEN s") == b":%d\r\n" % (length or 9)
+    assert server.ask(client, "XLEN s") == b":%d\r\n" % (9 if length is None else length)
+
+
+def test_a_rewritten_id_is_certain_while_no_later_entry_is_removable(
+    server: SimulatedServer,
+) -> None:
+    client = server.connect()
+    command = b" ".join(with_exact_trimming(b"XTRIM s MINID = 2-0 ACKED".split())).decode()
+    assert server.ask(client, "XGROUP SETID s g 3", command) == b"+OK\r\n:1\r\n"
+    assert b"does not determine" in server.ask(client, "XGROUP DESTROY s g", command)
