@@ -33,7 +33,7 @@ from meridian_resp.transfer.received import (
     OF_REDISEARCH,
     Unit,
     deletes_inside_document,
-    with_exact_trimming,
+    for_replay,
 )
 from storage import StorageError
 
@@ -222,7 +222,7 @@ class Replaying:
         return runnable
 
     def _call(self, given: list[bytes]) -> None:
-        context, session, command = self._context, self._session, with_exact_trimming(given)
+        context, session, command = self._context, self._session, for_replay(given)
         runnable, started_s = self._find(command), self._monotonic()
         context.enter(session)
         context.command = runnable.spec, command

@@ -9,10 +9,11 @@ from typing import Final
 import attrs
 import msgspec
 
+from meridian_resp.commands.declarations import REPLAYED
 from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
 from meridian_resp.protocol.strict_requests import StrictRequestParser
 from meridian_resp.transfer.psync import LinkError
-from meridian_resp.types.streams.adding import GROUP_MODES, MODES, REPLAYED
+from meridian_resp.types.streams.adding import GROUP_MODES, MODES
 
 #: Limit of a command or transaction that has not arrived completely.
 _INCOMPLETE_BYTES_MAX: Final = 1 << 30
@@ -26,6 +27,14 @@ OF_REDISEARCH: Final = frozenset(
     b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
     b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
 )
+#: With these options, Redis sorts and leaves the order of ties open. That order depends on its
+#: C library, on its partial sort, and on the seed of its hash tables.
+_UNSTABLE: Final = {
+    b"SORT": {b"BY", b"ALPHA"},
+    b"GEOSEARCHSTORE": {b"COUNT"},
+    b"GEORADIUS": {b"COUNT"},
+    b"GEORADIUSBYMEMBER": {b"COUNT"},
+}
 _OPERATORS: Final = ([b"="], [b"~"])
 #: The options of XADD and XTRIM, with the number of their values.
 _STREAM_OPTIONS: Final = {
@@ -109,7 +118,17 @@ def deletes_inside_document(command: list[bytes]) -> bool:
     return is_deletion and command[2] not in (b"$", b".")
 
 
-def with_exact_trimming(command: list[bytes]) -> list[bytes]:
+def for_replay(command: list[bytes]) -> list[bytes]:
+    """Returns a command that has the same result here as in Redis, or fails."""
+    name = command[0]
+    if name in (b"XADD", b"XTRIM"):
+        return _with_exact_trimming(command)
+    if name in _UNSTABLE and _UNSTABLE[name] <= {*map(bytes.upper, command)}:
+        return [*command, REPLAYED]
+    return command
+
+
+def _with_exact_trimming(command: list[bytes]) -> list[bytes]:
     """Redis makes the trimming of streams exact, but leaves LIMIT, which its replicas ignore.
 
     With DELREF or ACKED it is not always exact. These commands get the option `REPLAYED`:
@@ -117,8 +136,6 @@ def with_exact_trimming(command: list[bytes]) -> list[bytes]:
     * `MINID = ms-seq`, which is also the form in which Redis sends `MINID ~`.
     * MAXLEN with ACKED, unless LIMIT shows that Redis has replaced `~` by the resulting length.
     """
-    if command[0] not in (b"XADD", b"XTRIM"):
-        return command
     options, at = dict[bytes, list[bytes]](), 2
     while at < len(command) and (word := command[at].upper()) in _STREAM_OPTIONS:
         has_operator = word in (b"MAXLEN", b"MINID") and command[at + 1 : at + 2] in _OPERATORS

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.access_checks import may_read_all_keys
 from meridian_resp.commands.arguments import integer_argument
-from meridian_resp.commands.declarations import KEY, READ, integer, word
+from meridian_resp.commands.declarations import KEY, READ, REPLAYED, integer, word
 from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError, reply_too_long
@@ -87,6 +88,7 @@ class Request:
     limit: int = -1
     is_descending: bool = False
     is_text: bool = False
+    is_replayed: bool = False
     destination: bytes | None = None
 
 
@@ -178,6 +180,8 @@ def _read_options(context: Context, arguments: list[bytes], *, may_store: bool) 
                     request.by = values[0]
             case b"GET":
                 request.patterns.append(values[0])
+            case _ if option == REPLAYED:
+                request.is_replayed = True
             case _:
                 raise CommandError(SYNTAX)
     return request
@@ -242,9 +246,29 @@ def _sorted_elements(
     keys = elements if by is None else [_named_value(context, by, one) for one in elements]
     if is_text:
         pairs = sorted(zip(keys, elements, strict=True), key=_text_order, reverse=backwards)
+        if request.is_replayed:
+            _check_ties(context, pairs, request)
         return [element for _, element in pairs]
     scored = sorted(zip(_numbers(keys), elements, strict=True), reverse=backwards)
     return [element for _, element in scored]
+
+
+def _check_ties(
+    context: Context, pairs: Sequence[tuple[bytes | None, bytes]], request: Request
+) -> None:
+    """Raises CommandError if the result depends on the order of elements with equal BY values."""
+    start, end = max(request.offset, 0), 0
+    stop = start + request.limit if request.limit >= 0 else len(pairs)
+    for _, group in groupby(pairs, _text_order):
+        tied = [element for _, element in group]
+        begin, end = end, end + len(tied)
+        if len(tied) == 1 or max(begin, start) >= min(end, stop):
+            continue
+        for pattern in request.patterns or [b"#"]:
+            if len({_named_value(context, pattern, one) or b"" for one in tied}) > 1:
+                raise CommandError(
+                    "ERR the command does not determine how Redis has ordered equal BY values"
+                )
 
 
 def _in_own_order(value: List | SortedSet, *, backwards: bool) -> list[bytes]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument
-from meridian_resp.commands.declarations import KEY, READ, UPDATE, integer, word
+from meridian_resp.commands.declarations import KEY, READ, REPLAYED, UPDATE, integer, word
 from meridian_resp.commands.long_work import store
 from meridian_resp.commands.reading import read_collection
 from meridian_resp.errors import SYNTAX, CommandError
@@ -226,6 +226,7 @@ def _unit_argument(text: bytes) -> float:
 #: Options of searches with the number of their values.
 SEARCH_OPTIONS: Final = {
     b"WITHDIST": 0, b"WITHHASH": 0, b"WITHCOORD": 0, b"ANY": 0, b"ASC": 0, b"DESC": 0, b"COUNT": 1,
+    REPLAYED: 0,
 }  # fmt: skip
 STORING: Final = {b"STORE": 1, b"STOREDIST": 1}
 AREA_OPTIONS: Final = {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
@@ -372,7 +373,13 @@ class Search:
             yield
         if self.given & {b"ASC", b"DESC"} or (self.count and b"ANY" not in self.given):
             found.sort(key=lambda one: one.distance, reverse=self.is_descending)
-        if self.count:
+        if 0 < self.count < len(found):
+            is_tie = found[self.count - 1].distance == found[self.count].distance
+            if is_tie and REPLAYED in self.given:
+                raise CommandError(
+                    "ERR the command does not determine which equally distant members Redis has"
+                    " stored"
+                )
             del found[self.count :]
         return found
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument
-from meridian_resp.commands.declarations import KEY, UPDATE, VALUE, word
+from meridian_resp.commands.declarations import KEY, REPLAYED, UPDATE, VALUE, word
 from meridian_resp.commands.long_work import compute
 from meridian_resp.errors import NO_SUCH_KEY, SYNTAX, CommandError, value_too_long, wrong_arguments
 from meridian_resp.keyspace.changes import Elements
@@ -50,9 +50,6 @@ MODE: Final = Argument(
     "condition", "oneof", optional=True, since="8.2.0",
     arguments=(word("keepref"), word("delref"), word("acked")),
 )  # fmt: skip
-#: An internal option for a command with one of `GROUP_MODES` that Redis has sent to its replicas.
-#: The command then fails unless it is certain to remove the same entries as in Redis.
-REPLAYED: Final = b"MERIDIAN-REPLAYED"
 TRIMMING: Final = (
     Argument("strategy", "oneof", arguments=(word("maxlen"), word("minid", since="6.2.0"))),
     Argument(

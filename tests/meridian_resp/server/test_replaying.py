@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import nullcontext
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -179,3 +180,34 @@ async def test_after_a_promotion_the_stream_deletes_the_fields_that_were_hidden(
     replica.ask("HGETALL h", "REPLICAOF NO ONE", "HDEL h g", "SADD h x")
     history = replica.server.node.redis_replicas.history
     assert request("HDEL", "h", "f") in b"".join(history.after(history.start))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_certain"),
+    [
+        ("SORT l BY w* ALPHA STORE out", False),
+        ("sort l by missing* alpha store out", False),
+        ("SORT l BY w* ALPHA LIMIT 0 2 STORE out", False),
+        ("SORT l BY w* ALPHA LIMIT 2 1 STORE out", False),
+        ("SORT l BY w* ALPHA LIMIT 0 1 STORE out", True),
+        ("SORT l BY w* ALPHA LIMIT 3 -1 STORE out", True),
+        ("SORT l BY w* ALPHA GET w* STORE out", True),
+        ("SORT l BY nosort ALPHA STORE out", True),
+        ("SORT l BY w* STORE out", True),
+        ("GEOSEARCHSTORE out g FROMMEMBER a BYRADIUS 900 km COUNT 2", False),
+        ("GEORADIUS g 1 1 900 km COUNT 1 DESC STORE out", False),
+        ("GEORADIUSBYMEMBER g a 900 km count 2 STOREDIST out", False),
+        ("GEORADIUS g 1 1 900 km COUNT 1 STORE out", True),
+        ("GEORADIUS g 1 1 900 km COUNT 3 STORE out", True),
+        ("GEORADIUS g 1 1 900 km COUNT 2 ANY STORE out", True),
+    ],
+)
+async def test_a_result_that_depends_on_the_order_of_ties_is_refused(
+    command: str, is_certain: bool
+) -> None:
+    replica = await with_old_data()
+    await replica.apply("RPUSH l a b c d d", "MSET wa 1 wb 2 wc 2 wd 3")
+    await replica.apply("GEOADD g 1 1 a 2 2 b 2 2 c")
+    with nullcontext() if is_certain else pytest.raises(CannotApply, match="does not determine"):
+        await replica.apply(command)
+    assert replica.ask("EXISTS out") == b":%d\r\n" % is_certain

@@ -19,7 +19,7 @@ from meridian_resp.transfer.received import (
     CommandReader,
     Unit,
     deletes_inside_document,
-    with_exact_trimming,
+    for_replay,
 )
 from tools.connection import ErrorReply
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
@@ -154,7 +154,7 @@ class Following:
                 raise Failure("the server does not have this database")
             if self._keeps_empty_documents and deletes_inside_document(command):
                 return [b"EVAL", _DELETE_INSIDE, b"1", *command[1:3]]
-            return with_exact_trimming(with_held_expiry(command, self._server.now_ms()))
+            return for_replay(with_held_expiry(command, self._server.now_ms()))
         except Failure as failure:
             raise Failure(f"cannot apply {_shown(command)}: {failure}") from None
 

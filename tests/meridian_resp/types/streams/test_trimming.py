@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meridian_resp.transfer.received import with_exact_trimming
+from meridian_resp.transfer.received import for_replay
 from tests.harness.simulated_server import SimulatedServer
 
 
@@ -56,7 +56,7 @@ def test_a_command_of_a_primary_fails_unless_its_result_is_certain(
     server: SimulatedServer, command: str, length: int | None
 ) -> None:
     client = server.connect()
-    reply = server.ask(client, b" ".join(with_exact_trimming(command.encode().split())).decode())
+    reply = server.ask(client, b" ".join(for_replay(command.encode().split())).decode())
     assert (b"does not determine" in reply) == (length is None)
     assert server.ask(client, "XLEN s") == b":%d\r\n" % (9 if length is None else length)
 
@@ -65,6 +65,6 @@ def test_a_rewritten_id_is_certain_while_no_later_entry_is_removable(
     server: SimulatedServer,
 ) -> None:
     client = server.connect()
-    command = b" ".join(with_exact_trimming(b"XTRIM s MINID = 2-0 ACKED".split())).decode()
+    command = b" ".join(for_replay(b"XTRIM s MINID = 2-0 ACKED".split())).decode()
     assert server.ask(client, "XGROUP SETID s g 3", command) == b"+OK\r\n:1\r\n"
     assert b"does not determine" in server.ask(client, "XGROUP DESTROY s g", command)
