@@ -30,10 +30,10 @@ from meridian_resp.transfer.commands import restore
 from meridian_resp.transfer.psync import LinkError, printable
 from meridian_resp.transfer.received import (
     INDEXES_MARK,
-    OF_REDISEARCH,
     Unit,
     deletes_inside_document,
     for_replay,
+    without_omissions,
 )
 from storage import StorageError
 
@@ -93,7 +93,7 @@ class Replaying:
         self._session = InternalSession(context.keyspace.databases[0], output, "master")
         self._staging: Staging | None = None
         self._until_s = 0.0
-        self._has_warned = False
+        self._omissions: set[str] = set()
 
     # --- a snapshot ---
 
@@ -175,10 +175,10 @@ class Replaying:
         session.database = self._keyspace.databases[position.database]
         for unit in units:
             run = self._transaction if unit.is_transaction else self._commands
-            commands = [one for one in unit.commands if one[0] not in OF_REDISEARCH]
-            if len(commands) < len(unit.commands) and not self._has_warned:
-                self._has_warned = True
-                logger.warning("This replica does not have the search indexes of its primary")
+            commands, omissions = without_omissions(unit.commands)
+            for omission in sorted(omissions - self._omissions):
+                self._omissions.add(omission)
+                logger.warning("This replica does not have %s", omission)
             yield from self._when_loaded(partial(run, commands))
             position = numbered.position or position  # clients may have written meanwhile
             numbered.set_position(

@@ -10,6 +10,7 @@ import attrs
 import msgspec
 
 from meridian_resp.commands.declarations import REPLAYED
+from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
 from meridian_resp.protocol.strict_requests import StrictRequestParser
 from meridian_resp.transfer.psync import LinkError
@@ -27,6 +28,7 @@ OF_REDISEARCH: Final = frozenset(
     b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
     b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
 )
+PRODUCER_IDS: Final = "the ids by which XADD IDMP finds duplicates"
 #: With these options, Redis sorts and leaves the order of ties open. That order depends on its
 #: C library, on its partial sort, and on the seed of its hash tables.
 _UNSTABLE: Final = {
@@ -39,6 +41,7 @@ _OPERATORS: Final = ([b"="], [b"~"])
 #: The options of XADD and XTRIM, with the number of their values.
 _STREAM_OPTIONS: Final = {
     b"MAXLEN": 1, b"MINID": 1, b"LIMIT": 1, b"NOMKSTREAM": 0, **dict.fromkeys(MODES, 0),
+    b"IDMP": 2, b"IDMPAUTO": 1,
 }  # fmt: skip
 
 
@@ -118,11 +121,31 @@ def deletes_inside_document(command: list[bytes]) -> bool:
     return is_deletion and command[2] not in (b"$", b".")
 
 
+def without_omissions(commands: list[list[bytes]]) -> tuple[list[list[bytes]], set[str]]:
+    """Drops changes of state that a snapshot also loses. Returns the rest, and what is lost."""
+    kept, omissions = [], set()
+    for command in commands:
+        options, rest = _stream_options(command) if command[0] == b"XADD" else ({}, [])
+        if command[0] in OF_REDISEARCH:
+            omissions.add("the search indexes of Redis")
+        elif command[0] in (b"XCFGSET", b"XIDMPRECORD"):
+            omissions.add(PRODUCER_IDS)
+        elif options.pop(b"IDMP", None) or options.pop(b"IDMPAUTO", None):
+            omissions.add(PRODUCER_IDS)
+            if rest[:1] != [b"*"]:  # Redis also sends a duplicate, which has got no id
+                kept.append([*command[:2], *chain.from_iterable(options.values()), *rest])
+        else:
+            kept.append(command)
+    return kept, omissions
+
+
 def for_replay(command: list[bytes]) -> list[bytes]:
     """Returns a command that has the same result here as in Redis, or fails."""
     name = command[0]
     if name in (b"XADD", b"XTRIM"):
         return _with_exact_trimming(command)
+    if name in (b"HSETEX", b"HPEXPIREAT"):
+        return _with_fields_last(command)
     if name in _UNSTABLE and _UNSTABLE[name] <= {*map(bytes.upper, command)}:
         return [*command, REPLAYED]
     return command
@@ -136,15 +159,31 @@ def _with_exact_trimming(command: list[bytes]) -> list[bytes]:
     * `MINID = ms-seq`, which is also the form in which Redis sends `MINID ~`.
     * MAXLEN with ACKED, unless LIMIT shows that Redis has replaced `~` by the resulting length.
     """
-    options, at = dict[bytes, list[bytes]](), 2
-    while at < len(command) and (word := command[at].upper()) in _STREAM_OPTIONS:
-        has_operator = word in (b"MAXLEN", b"MINID") and command[at + 1 : at + 2] in _OPERATORS
-        end = at + 1 + has_operator + _STREAM_OPTIONS[word]
-        options[word], at = command[at:end], end
+    options, rest = _stream_options(command)
     was_approximate = options.pop(b"LIMIT", None) is not None
     if minid := options.get(b"MINID"):
         is_exact = b"=" not in minid or b"-" not in minid[-1]
     else:
         is_exact = was_approximate or b"ACKED" not in options
     mark = [] if is_exact or options.keys().isdisjoint(GROUP_MODES) else [REPLAYED]
-    return [*command[:2], *mark, *chain.from_iterable(options.values()), *command[at:]]
+    return [*command[:2], *mark, *chain.from_iterable(options.values()), *rest]
+
+
+def _stream_options(command: list[bytes]) -> tuple[dict[bytes, list[bytes]], list[bytes]]:
+    """Returns the words of each option of XADD or XTRIM, and the arguments after the options."""
+    options, at = dict[bytes, list[bytes]](), 2
+    while at < len(command) and (word := command[at].upper()) in _STREAM_OPTIONS:
+        has_operator = word in (b"MAXLEN", b"MINID") and command[at + 1 : at + 2] in _OPERATORS
+        end = at + 1 + has_operator + _STREAM_OPTIONS[word]
+        options[word], at = command[at:end], end
+    return options, command[at:]
+
+
+def _with_fields_last(command: list[bytes]) -> list[bytes]:
+    """Redis 8.8 also accepts options after the fields, and sends them in that place."""
+    for at in range(2, len(command) - 1):
+        if command[at].upper() == b"FIELDS":
+            count = max(parse_int64(command[at + 1]) or 0, 0)
+            end = at + 2 + count * (2 if command[0] == b"HSETEX" else 1)
+            return command[:at] + command[end:] + command[at:end]
+    return command

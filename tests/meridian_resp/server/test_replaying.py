@@ -211,3 +211,24 @@ async def test_a_result_that_depends_on_the_order_of_ties_is_refused(
     with nullcontext() if is_certain else pytest.raises(CannotApply, match="does not determine"):
         await replica.apply(command)
     assert replica.ask("EXISTS out") == b":%d\r\n" % is_certain
+
+
+async def test_idempotent_entries_are_added_once(caplog: pytest.LogCaptureFixture) -> None:
+    """The commands are those that Redis 8.8 sends. It leaves the `*` of a duplicate."""
+    replica = await with_old_data()
+    await replica.apply(
+        "XADD s IDMP p i 1-0 f v", "XADD s MAXLEN ~ 0 IDMP p i * f v",
+        "XADD s idmpauto = MAXLEN = 2 LIMIT 5 2-0 f v", "XADD s IDMPAUTO = * f v",
+        "XCFGSET s IDMP-DURATION 5", "XIDMPRECORD s p j 1-0", "XADD s 3-0 IDMP *",
+    )  # fmt: skip
+    assert [one[0] for one in parse(replica.ask("XRANGE s - +"))] == [b"1-0", b"2-0", b"3-0"]
+    assert caplog.text.count("XADD IDMP") == 1
+
+
+async def test_options_may_follow_the_fields_of_a_hash() -> None:
+    replica, at_ms = await with_old_data(), 1 << 45
+    await replica.apply(
+        f"HSETEX fields FNX fields 2 a 1 FIELDS 2 PXAT {at_ms}",
+        f"HPEXPIREAT fields {at_ms + 1} FIELDS 1 a GT",
+    )
+    assert parse(replica.ask("HPEXPIRETIME fields FIELDS 2 a FIELDS")) == [at_ms + 1, at_ms]

@@ -20,6 +20,7 @@ from meridian_resp.transfer.received import (
     Unit,
     deletes_inside_document,
     for_replay,
+    without_omissions,
 )
 from tools.connection import ErrorReply
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
@@ -64,7 +65,7 @@ class Following:
         backlog.acknowledge(source.offset)
         self._batch = [self._translate([b"SELECT", b"%d" % snapshot.stream_database])]
         self._count = 0
-        self._lacks_indexes = False
+        self._omissions: set[str] = set()
         self.interruption = ""
 
     def run(self, must_stop: Callable[[], bool]) -> Iterator[Line]:
@@ -128,12 +129,11 @@ class Following:
 
     def _feed(self, data: bytes) -> Iterator[Line]:
         for unit in self._reader.feed(data):
-            commands = [one for one in unit.commands if one[0] not in OF_REDISEARCH]
-            if len(commands) < len(unit.commands) and not self._lacks_indexes:
-                self._lacks_indexes = True
-                note = "changes of search indexes are not imported"
+            unit.commands, omissions = without_omissions(unit.commands)
+            for omission in sorted(omissions - self._omissions):
+                self._omissions.add(omission)
+                note = f"{omission} are not imported"
                 yield Line(f"note: {note}", {"event": "note", "text": note})
-            unit.commands = commands
             self._add(unit)
         self._flush()
 
@@ -154,7 +154,7 @@ class Following:
                 raise Failure("the server does not have this database")
             if self._keeps_empty_documents and deletes_inside_document(command):
                 return [b"EVAL", _DELETE_INSIDE, b"1", *command[1:3]]
-            return for_replay(with_held_expiry(command, self._server.now_ms()))
+            return with_held_expiry(for_replay(command), self._server.now_ms())
         except Failure as failure:
             raise Failure(f"cannot apply {_shown(command)}: {failure}") from None
 
