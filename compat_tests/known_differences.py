@@ -469,7 +469,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "newer-commands",
         "WAITAOF, CLIENT KILL MAXAGE, ZRANK and ZREVRANK WITHSCORE, the id + in XREAD and "
-        "XREADGROUP, XDELEX, XACKDEL, "
+        "XREADGROUP, XDELEX, XACKDEL, BITOP DIFF, DIFF1, ANDOR and ONE, AGGREGATE COUNT, "
         "SET IFEQ, IFNE, IFDEQ and IFDNE, DELEX, DIGEST, MSETEX, DELIFEQ",
         "unknown in 7.0",
         "as in Redis 8.8, and DELIFEQ as in Valkey 9.1. A blocked XREAD with + gets all entries "

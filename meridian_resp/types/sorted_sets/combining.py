@@ -46,6 +46,7 @@ AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"SUM": _sum,
     b"MIN": _least,
     b"MAX": _greatest,
+    b"COUNT": _sum,
 }
 
 
@@ -56,6 +57,8 @@ class Combination:
     operation: Operation
     weights: Sequence[float]
     aggregate: Callable[[float, float], float] = _sum
+    #: Every score of a source counts as 1.
+    is_counting: bool = False
 
     def candidates(self, sources: Sequence[Source]) -> list[Collection[bytes]]:
         """Returns a superset of the result's members."""
@@ -89,7 +92,7 @@ class Combination:
                     if is_union:
                         continue
                     return None
-                score = found * weight
+                score = weight if self.is_counting else found * weight
                 if total is not None:
                     # Infinity times 0 is NaN. A union counts it as 0. An intersection passes it
                     # on, as in Redis: SUM then gives 0, and MIN and MAX ignore it.

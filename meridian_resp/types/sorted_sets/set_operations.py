@@ -43,7 +43,7 @@ SCORING: Final = (
     Argument("weight", "integer", "WEIGHTS", optional=True, multiple=True),
     Argument(
         "aggregate", "oneof", "AGGREGATE", optional=True,
-        arguments=(word("sum"), word("min"), word("max")),
+        arguments=(word("sum"), word("min"), word("max"), word("count", since="8.8.0")),
     ),
 )  # fmt: skip
 WITH_SCORES: Final = word("withscores", optional=True)
@@ -127,6 +127,7 @@ def _read_option(call: Call, option: bytes, values: list[bytes]) -> None:
         call.limit = bounded_integer_argument(values[0], 0, INT64_MAX, refusal)
     elif values[0].upper() in AGGREGATES:
         call.combination.aggregate = AGGREGATES[values[0].upper()]
+        call.combination.is_counting = values[0].upper() == b"COUNT"
     else:
         raise CommandError(SYNTAX)
 

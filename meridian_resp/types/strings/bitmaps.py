@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+from collections.abc import Callable, Iterator
 from functools import reduce
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +28,12 @@ BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 BAD_BIT: Final = "ERR bit is not an integer or out of range"
 
 _OPERATIONS: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
+#: These combine the first source with the union of the others.
+_COMPARISONS: Final[dict[bytes, Callable[[int, int], int]]] = {
+    b"DIFF": lambda first, others: first & ~others,
+    b"DIFF1": lambda first, others: others & ~first,
+    b"ANDOR": operator.and_,
+}
 _INVERTED: Final = bytes(range(255, -1, -1))
 _UNIT: Final = Argument(
     "index_unit", "oneof", optional=True, since="7.0.0", arguments=(word("byte"), word("bit"))
@@ -148,7 +155,8 @@ def bitpos(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "BITOP", arity=-4, flags=Flag.WRITE | Flag.DENYOOM, group=Group.BITMAP, since="2.6.0",
-    summary="Stores the bitwise AND, OR, XOR or NOT of strings.", complexity="O(N)",
+    summary="Stores the bitwise AND, OR, XOR, NOT, DIFF, DIFF1, ANDOR or ONE of strings.",
+    complexity="O(N)",
     keys=[Keys(("OW", "update"), first=2), Keys(("RO", "access"), first=3, last=-1)],
     categories=["@bitmap"], event="set",
     arguments=[
@@ -157,24 +165,40 @@ def bitpos(context: Context, arguments: list[bytes]) -> Reply:
     ],
 )  # fmt: skip
 def bitop(context: Context, arguments: list[bytes]) -> Reply:
-    """BITOP AND|OR|XOR|NOT destkey key [key ...]."""
+    """BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destkey key [key ...]."""
     name = arguments[1].upper()
-    if name != b"NOT" and name not in _OPERATIONS:
+    if name not in (b"NOT", b"ONE", *_OPERATIONS, *_COMPARISONS):
         raise CommandError(SYNTAX)
     if name == b"NOT" and len(arguments) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
+    if name in _COMPARISONS and len(arguments) == 4:
+        raise CommandError(
+            f"ERR BITOP {name.decode()} must be called with at least two source keys."
+        )
     sources = [read_text(context, key, is_whole=True) or b"" for key in arguments[3:]]
     if name == b"NOT":
         result = sources[0][:].translate(_INVERTED)
     else:
         # In little-endian order, shorter strings are padded with zeros at their end.
         numbers = (int.from_bytes(source[:], "little") for source in sources)
-        result = reduce(_OPERATIONS[name], numbers).to_bytes(max(map(len, sources)), "little")
+        result = _combined(name, numbers).to_bytes(max(map(len, sources)), "little")
     if result:
         context.effects.put_string(context.database, arguments[2], result)
     else:
         context.effects.delete(context.database, arguments[2])
     return integer_reply(len(result))
+
+
+def _combined(name: bytes, numbers: Iterator[int]) -> int:
+    if name in _OPERATIONS:
+        return reduce(_OPERATIONS[name], numbers)
+    if name in _COMPARISONS:
+        return _COMPARISONS[name](next(numbers), reduce(operator.or_, numbers))
+    seen = repeated = 0  # ONE keeps the bits that exactly one source has
+    for number in numbers:
+        repeated |= seen & number
+        seen |= number
+    return seen ^ repeated
 
 
 def _unit_bits(option: list[bytes]) -> int:

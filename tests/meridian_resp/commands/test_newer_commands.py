@@ -71,6 +71,25 @@ RANKS: Dialogue = [
     ("ZRANK z a WITHSCORES", SYNTAX),
     ("ZREVRANK z a WITHSCORE x", "ERR wrong number of arguments for 'zrevrank' command"),
 ]
+COMBINATIONS: Dialogue = [
+    ("MSET a 7a b 1 c 3", "OK"),
+    ("BITOP DIFF out a b c", 2),
+    ("GET out", "\x04a"),
+    ("BITOP DIFF1 out b a c", 2),
+    ("GET out", "\x06a"),
+    ("BITOP ANDOR out a b c", 2),
+    ("GET out", "3\0"),
+    ("BITOP ONE out a b c missing", 2),
+    ("GET out", "\x04a"),
+    ("BITOP ONE out missing", 0),
+    ("BITOP diff out a", "ERR BITOP DIFF must be called with at least two source keys."),
+    ("ZADD z 3 a inf b", 2),
+    ("SADD s a", 1),
+    ("ZUNION 2 z s WEIGHTS 2 3 AGGREGATE COUNT WITHSCORES", ["b", "2", "a", "5"]),
+    ("ZINTER 2 z s AGGREGATE COUNT AGGREGATE SUM WITHSCORES", ["a", "4"]),
+    ("ZINTERSTORE out 2 z s AGGREGATE count", 1),
+    ("ZSCORE out a", "2"),
+]
 STREAM_DELETIONS: Dialogue = [
     ("XDELEX s IDS 2 1 2", [-1, -1]),
     *[(f"XADD s {number} f v", f"{number}-0") for number in range(1, 7)],
@@ -130,7 +149,15 @@ CONNECTIONS: Dialogue = [
 
 @pytest.mark.parametrize(
     "dialogue",
-    [COMPARISONS, SEVERAL_STRINGS, RANKS, STREAM_DELETIONS, STREAM_TRIMMING, CONNECTIONS],
+    [
+        COMPARISONS,
+        SEVERAL_STRINGS,
+        RANKS,
+        COMBINATIONS,
+        STREAM_DELETIONS,
+        STREAM_TRIMMING,
+        CONNECTIONS,
+    ],
     ids=lambda dialogue: dialogue[0][0].split()[0],
 )
 def test_replies(dialogue: Dialogue) -> None:
