@@ -182,6 +182,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "A stream has no nodes in Meridian.",
     ),
     KnownDifference(
+        "stream-lag",
+        "`lag` and `entries-read` of XINFO, after entries were removed before a group read them",
+        "7.0 can count the removed entries as lag forever",
+        "`lag` is the number of undelivered entries, or null. The next delivery corrects "
+        "`entries-read`. ENTRIESREAD does not count for a group before the first entry",
+        "A false lag misleads monitoring. Redis 8 has corrected it too.",
+    ),
+    KnownDifference(
         "stream-tree",
         "XINFO STREAM",
         "`radix-tree-keys` and `radix-tree-nodes` describe its tree; counters overflow",

@@ -84,7 +84,8 @@ def _agree_up_to_order(name: str, one: Any, other: Any) -> bool:
 
 
 def _stream_facts(reply: Any) -> Any:
-    """Returns a reply of XINFO with lists in place of maps, and without the sizes of the tree."""
+    """Returns a reply of XINFO with lists in place of maps, and without known differences."""
+    reason_for("stream-lag")
     reason_for("stream-tree")
     if isinstance(reply, dict):
         reply = [item for pair in reply.items() for item in pair]
@@ -92,6 +93,9 @@ def _stream_facts(reply: Any) -> Any:
         return reply
     if reply[2:3] == [b"radix-tree-keys"]:
         reply = reply[:2] + reply[6:]
+    if reply[:1] == [b"name"] and b"entries-read" in reply:
+        at = reply.index(b"entries-read")
+        reply = reply[: at + 1] + reply[at + 2 : at + 3] + reply[at + 4 :]
     return [*map(_stream_facts, reply)]
 
 

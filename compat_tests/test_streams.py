@@ -178,3 +178,17 @@ def test_a_payload_may_have_a_node_of_deleted_entries(both2: Both) -> None:
     both2.do("XTRIM", "k", "MINID", "0-3")
     both2.do("RESTORE", "copy", 0, both2.values("DUMP", "k")[0])
     assert both2.do("XADD", "copy", "0-*", "f", "v") == b"0-4"
+
+
+def test_counters_of_a_group_that_has_missed_no_entry(both: Both) -> None:
+    fill(both, 12)
+    read = "XREADGROUP GROUP g c COUNT 2 STREAMS k >"
+    for command in (
+        "XGROUP CREATE k g 0", read, "XTRIM k MAXLEN 10", read, "XDEL k 1-0", read,
+        "XGROUP SETID k g 2-0", read, "XGROUP SETID k g 2-0 ENTRIESREAD 7", read, read, read,
+    ):  # fmt: skip
+        both.do(*command.split())
+        expected = both.do("XINFO", "GROUPS", "k")
+        for payload in both.values("DUMP", "k"):
+            both.do("RESTORE", "copy", 0, payload, "REPLACE")
+            assert both.do("XINFO", "GROUPS", "copy") == expected

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -332,9 +333,9 @@ def _deliver_new(
 ) -> bytes:
     """Advances a group; returns the array of the delivered entries."""
     items = list(stream.between(group.last_id + 1, limit=read.limit)[1])
-    ids, entries_read = [*map(id_of, items)], group.entries_read
-    for entry_id in ids:
-        if entries_read == UNKNOWN or stream.has_gap_from(entry_id):
+    ids, entries_read = [*map(id_of, items)], stream.entries_read_by(group)
+    for previous_id, entry_id in pairwise([group.last_id, *ids]):
+        if entries_read == UNKNOWN or stream.has_gap_from(previous_id + 1):
             entries_read = stream.added_until(entry_id)
         else:
             entries_read = min(entries_read + 1, INT64_MAX)

@@ -197,9 +197,14 @@ class Stream(Collection):
             return UNKNOWN
         return self.entries_added - length + (entry_id == first_id)
 
+    def entries_read_by(self, group: ConsumerGroup) -> int:
+        """Returns the counter of a group, or `UNKNOWN` if trimming may have passed the group."""
+        is_within = 0 < self.entries.first_id <= group.last_id
+        return group.entries_read if is_within else UNKNOWN
+
     def lag_of(self, group: ConsumerGroup) -> int | None:
         """Returns how many entries a group has not read yet; None if that is unknown."""
-        read = group.entries_read
+        read = self.entries_read_by(group)
         if read == UNKNOWN or self.has_gap_from(group.last_id) or not self.entries_added:
             read = self.added_until(group.last_id)
         return None if read == UNKNOWN else self.entries_added - read

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
+from compat_tests.raw_client import parse
 from meridian_resp.transfer.received import for_replay
 from tests.harness.simulated_server import SimulatedServer
 
@@ -68,3 +71,22 @@ def test_a_rewritten_id_is_certain_while_no_later_entry_is_removable(
     command = b" ".join(for_replay(b"XTRIM s MINID = 2-0 ACKED".split())).decode()
     assert server.ask(client, "XGROUP SETID s g 3", command) == b"+OK\r\n:1\r\n"
     assert b"does not determine" in server.ask(client, "XGROUP DESTROY s g", command)
+
+
+def test_the_lag_is_the_number_of_undelivered_entries_or_unknown() -> None:
+    server, rng, known = SimulatedServer().open(), Random(1), 0
+    client = server.connect()
+    server.ask(client, "XGROUP CREATE s g 0 MKSTREAM")
+    for top in range(10, 1000):
+        count, near = rng.randrange(6), top - rng.randrange(8)
+        commands = [
+            *[f"XADD s {top} f v"] * 6, *["XREADGROUP GROUP g c COUNT 1 STREAMS s >"] * 3,
+            f"XTRIM s MAXLEN {count}", f"XTRIM s MAXLEN {count} ACKED", f"XDEL s {near}",
+            rng.choice([f"XACK s g {near}", f"XGROUP SETID s g {near}"]),
+        ]  # fmt: skip
+        server.ask(client, rng.choice(commands))
+        *_, last_id, _, _, _, lag = parse(server.ask(client, "XINFO GROUPS s"))[0]
+        undelivered = parse(server.ask(client, f"XRANGE s ({last_id.decode()} +"))
+        assert lag in (None, len(undelivered)), top
+        known += lag is not None
+    assert known > 500  # deletions and SETID make it unknown
