@@ -20,6 +20,7 @@ import attrs
 from meridian_resp import REDIS_VERSION
 from meridian_resp.protocol.replies import OK
 from meridian_resp.scripting.conversions import argument_bytes, value_of
+from meridian_resp.session.reply_limit import is_refused_in_script
 
 logger = logging.getLogger(__name__)
 #: Log messages of scripts.
@@ -337,6 +338,8 @@ class Interpreter:
         if first == _INTEGER:
             return int(reply[1:-2])
         if first == _MINUS:
+            if is_refused_in_script(reply):
+                raise Raised(OUT_OF_MEMORY, is_final=True)
             raise Raised(reply[1:-2])
         return value_of(reply, self._lua.table_from)
 

@@ -31,6 +31,7 @@ from meridian_resp.errors import (
 from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import LOAD_TIMEOUT, CompileError, Failure, Interpreter
+from meridian_resp.scripting.interpreter import OUT_OF_MEMORY as SCRIPT_OUT_OF_MEMORY
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
@@ -348,6 +349,9 @@ class Scripts:
             return interpreter.run(script.function, protocol, key_count, command[3:])
         except Failure as failure:
             text = failure.text.decode("utf-8", "surrogateescape")
+            if run.has_written and failure.text == SCRIPT_OUT_OF_MEMORY:
+                # The limit may have been reached by the reply of a write, or after the last line.
+                text += ". Its writes are not undone."
             if failure.place is not None:
                 text += f" script: {script.name}, on {failure.place.decode()}."
             raise CommandError(text, is_counted=failure.is_counted) from None

@@ -2,6 +2,8 @@
 
 server/output.py sees only complete replies. That is too late for a command like MGET, where each
 few bytes of the request can add a megabyte to the reply.
+
+The commands of a script have a fixed limit instead, and the script ends if one exceeds it.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.errors import CommandError, reply_too_long
-from meridian_resp.protocol.replies import Array, Reply, bulk
+from meridian_resp.protocol.replies import Array, Reply, bulk, error
 from meridian_resp.session.session import InternalSession
 
 if TYPE_CHECKING:
@@ -21,15 +23,17 @@ if TYPE_CHECKING:
 OPTION: Final = "client-output-buffer-limit"
 #: Replies up to this size are always built, so usual commands need not look up the limit.
 UNCHECKED_BYTES: Final = 1 << 20
+#: Half of the memory limit of scripts, because Lua needs room for twice the size of a reply.
+SCRIPT_REPLY_BYTES_MAX: Final = 128 << 20
 
 
 def reply_bytes_max(context: Context) -> int:
-    """Returns the limit for the running command. Scripts and a primary's commands have none."""
+    """Returns the limit for the running command. A primary's commands have none."""
     session, limit = context.session, context.settings.client_output_buffer_limit.normal.hard_bytes
     forwarded_by, _ = session.origin
-    if not limit or (isinstance(session, InternalSession) and forwarded_by is None):
-        return sys.maxsize
-    return limit
+    if isinstance(session, InternalSession) and forwarded_by is None:
+        return sys.maxsize if context.script_client is None else SCRIPT_REPLY_BYTES_MAX
+    return limit or sys.maxsize
 
 
 def is_too_long(size: int, limit: int) -> bool:
@@ -40,6 +44,13 @@ def check_reply_size(size: int, limit: int) -> None:
     """Raises CommandError if `size` bytes exceed the result of `reply_bytes_max`."""
     if is_too_long(size, limit):
         raise CommandError(reply_too_long(limit, OPTION))
+
+
+def is_refused_in_script(reply: bytes) -> bool:
+    """Returns whether this is the error of `check_reply_size` for a command of a script."""
+    if not reply.startswith(b"-ERR The reply"):
+        return False
+    return reply == error(reply_too_long(SCRIPT_REPLY_BYTES_MAX, OPTION))
 
 
 def limited_values(context: Context, values: Iterable[bytes | None]) -> Reply:

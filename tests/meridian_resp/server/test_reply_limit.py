@@ -9,6 +9,8 @@ from contextlib import contextmanager
 import pytest
 from trio.abc import Clock
 
+from meridian_resp.scripting import interpreter
+from meridian_resp.session import reply_limit
 from tests.harness.joined_servers import KEYS, joined
 from tests.harness.simulated_server import SimulatedServer, line, request
 
@@ -92,6 +94,34 @@ def test_a_transaction_with_a_long_reply_keeps_its_errors(server: SimulatedServe
 def test_the_calls_of_a_script_have_no_output_limit(server: SimulatedServer) -> None:
     script = request("EVAL", "return #redis.call('MGET', unpack(KEYS))", "30", *["k"] * 30)
     assert server.ask(server.connect(), script) == b":30\r\n"
+
+
+@pytest.mark.parametrize("call", ["call", "pcall"])
+@pytest.mark.parametrize("start", ["MGET", "HGETEX h EX 100 FIELDS 1000"])
+def test_a_script_ends_before_a_call_builds_a_reply_that_lua_cannot_hold(
+    server: SimulatedServer, monkeypatch: pytest.MonkeyPatch, call: str, start: str
+) -> None:
+    monkeypatch.setattr(reply_limit, "SCRIPT_REPLY_BYTES_MAX", 2 << 20)
+    client, script = server.connect(), f"redis.{call}(unpack(ARGV))"
+    server.ask(client, request("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0"))
+    server.ask(client, "COPY k f")
+    with memory_below(20):
+        reply = server.ask(client, request("EVAL", script, "0", *start.split(), *["f"] * 1000))
+    assert reply.startswith(b"-" + interpreter.OUT_OF_MEMORY)
+    assert server.ask(client, "HTTL h FIELDS 1 f") == b"*1\r\n:-1\r\n"
+    assert server.ask(client, request("EVAL", "return 1", "0")) == b":1\r\n"
+
+
+@pytest.mark.parametrize("command", ["GET", "GETDEL"])
+def test_a_script_with_too_long_a_result_reports_that_its_writes_remain(
+    server: SimulatedServer, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 8 << 20)
+    script = "local t = {redis.call(ARGV[1], 'k')} for i = 2, 1000 do t[i] = t[1] end return t"
+    client = server.connect()
+    reply = server.ask(client, request("EVAL", script, "0", command))
+    assert reply.startswith(b"-" + interpreter.OUT_OF_MEMORY)
+    assert (b"not undone" in reply) == (server.ask(client, "EXISTS k") == b":0\r\n")
 
 
 async def test_the_limit_holds_for_forwarded_requests(autojump_clock: Clock) -> None:
