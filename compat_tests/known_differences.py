@@ -325,14 +325,22 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "reply-above-output-limit",
-        "MGET, HMGET, HGETEX, HGETDEL, XREAD, XCLAIM, COMMAND INFO, COMMAND DOCS, EXEC "
-        "and the commands of the row above, "
+        "MGET, HMGET, HGETEX, HGETDEL, XREAD, XCLAIM, XPENDING, XINFO STREAM FULL, COMMAND INFO, "
+        "COMMAND DOCS, EXEC, JSON commands and the commands of the row above, "
         "with a reply above the hard limit of `client-output-buffer-limit normal`",
         "execute the command and close the connection",
         "can return an error instead, and then change nothing; EXEC executes all its commands, "
         "and replaces long replies beyond the limit by errors. If its reply is still too long, "
         "the connection is closed",
         "The reply is not built, and in a cluster another node may have the connection.",
+    ),
+    KnownDifference(
+        "sort-store-size",
+        "SORT with GET and STORE",
+        "stores a list of any size",
+        "returns an error and stores nothing if the list exceeds transaction-size-max-bytes, "
+        "except on a replica",
+        "Patterns can repeat a long value, and the list is written in one batch.",
     ),
     KnownDifference(
         "script-arguments",

@@ -21,6 +21,7 @@ from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import bulk, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Group
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.json.paths import LEGACY_ROOT, Path, parse_path
 from meridian_resp.types.json.texts import Json, check_depth, encode, normalize
 from meridian_resp.types.json.value import Document
@@ -91,7 +92,9 @@ class Work:
             self._steps_max = _ATOMIC_STEPS_MAX + _ATOMIC_STEPS_PER_BYTE * size
         else:
             self._steps_max = STEPS_MAX + _STEPS_PER_BYTE * size
-        self._reply_bytes_left = REPLY_BYTES_MAX + document_bytes
+        self._reply_bytes = 0
+        self._reply_bytes_max = REPLY_BYTES_MAX + document_bytes
+        self._output_bytes_max = reply_bytes_max(context)
         self._steps = 0
         self._pause_at = SLICE_STEPS
 
@@ -107,9 +110,11 @@ class Work:
 
     def spend_reply(self, length: int) -> bool:
         """Like `spend`, for a part of the reply that has this many bytes."""
-        self._reply_bytes_left -= length
-        if self._reply_bytes_left < 0:
+        self._reply_bytes += length
+        if self._reply_bytes > self._reply_bytes_max:
             raise CommandError(REPLY_TOO_LONG)
+        if self._reply_bytes > self._output_bytes_max:
+            check_reply_size(self._reply_bytes, self._output_bytes_max)
         return self.spend(1 + length // BYTES_PER_STEP)
 
     def check_size(self, length: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +17,7 @@ from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError, reply_too_lon
 from meridian_resp.keyspace.database import string_in
 from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.values import Entry
+from meridian_resp.keyspace.values import OVERHEAD_BYTES, Entry
 from meridian_resp.protocol.numbers import read_c_double
 from meridian_resp.protocol.replies import Array, Reply, bulk, bulks
 from meridian_resp.session.handlers import command
@@ -213,7 +213,7 @@ def _values(
         for pattern in request.patterns
     )
     if request.destination is not None:
-        return list(named)
+        return _values_to_store(context, named)
     # Patterns can repeat a value so often that allocating the reply would end the server.
     # Each read of a paged string makes a copy, so the size is checked after each value.
     output_bytes_max = reply_bytes_max(context)
@@ -224,6 +224,22 @@ def _values(
         check_reply_size(size, output_bytes_max)
         if size > limit:
             raise CommandError(reply_too_long(limit))
+        values.append(one)
+    return values
+
+
+def _values_to_store(context: Context, named: Iterable[bytes | None]) -> list[bytes | None]:
+    """The values of GET patterns are written in one batch, so the limit of transactions holds."""
+    if context.settings.replicaof is not None:
+        return list(named)  # a replica must store whatever its primary has stored
+    limit = context.settings.transaction_size_max_bytes
+    values, size = [], 0
+    for one in named:
+        size += len(one or b"") + OVERHEAD_BYTES
+        if size > limit:
+            raise CommandError(
+                f"ERR SORT would store more than transaction-size-max-bytes ({limit} bytes)"
+            )
         values.append(one)
     return values
 
@@ -243,7 +259,7 @@ def _sorted_elements(
             return list(value.members)
         by, is_text = None, True
     elements = _elements(value)
-    keys = elements if by is None else [_named_value(context, by, one) for one in elements]
+    keys = elements if by is None else _weights(context, by, elements)
     if is_text:
         pairs = sorted(zip(keys, elements, strict=True), key=_text_order, reverse=backwards)
         if request.is_replayed:
@@ -269,6 +285,12 @@ def _check_ties(
                 raise CommandError(
                     "ERR the command does not determine how Redis has ordered equal BY values"
                 )
+
+
+def _weights(context: Context, pattern: bytes, elements: list[bytes]) -> list[bytes | None]:
+    """Equal elements share their BY value, because each read of a paged string makes a copy."""
+    first: dict[bytes, bytes | None] = {}
+    return [first.setdefault(one, _named_value(context, pattern, one)) for one in elements]
 
 
 def _in_own_order(value: List | SortedSet, *, backwards: bool) -> list[bytes]:

@@ -15,6 +15,7 @@ from meridian_resp.errors import NO_SUCH_KEY, CommandError
 from meridian_resp.protocol.replies import ZERO, Array, Map, Reply, array, bulk, integer, text
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.streams.adding import VARYING
 from meridian_resp.types.streams.consumer_groups import GROUP, named_group
 from meridian_resp.types.streams.ids import id_reply, item_id_reply
@@ -158,6 +159,7 @@ def xinfo_stream(context: Context, arguments: list[bytes]) -> Reply:
             fields[name] = None if item is None else entry_reply(item)
         return _map(fields)
     limit = _listed_count(arguments)
+    check_reply_size(_repeated_name_bytes(stream, limit), reply_bytes_max(context))
     fields["entries"] = array(map(entry_reply, stream.between(0, limit=limit or 0)[1]))
     fields["groups"] = Array([_whole_group(stream, one, limit) for one in _by_name(stream.groups)])
     return _map(fields)
@@ -172,6 +174,15 @@ def _listed_count(arguments: list[bytes]) -> int | None:
         refuse_call("XINFO", arguments)
     count = integer_argument(arguments[-1])
     return _LISTED_DEFAULT if count < 0 else count or None
+
+
+def _repeated_name_bytes(stream: Stream, limit: int | None) -> int:
+    """Each listed pending entry of a group has the name of its consumer."""
+    return sum(
+        len(group.consumers[delivery_of(item)[0]].name)
+        for group in stream.groups.values()
+        for item in islice(group.pending, limit)
+    )
 
 
 def _whole_group(stream: Stream, group: ConsumerGroup, limit: int | None) -> Reply:

@@ -119,11 +119,13 @@ def xpending(context: Context, arguments: list[bytes]) -> Reply:
         return EMPTY_ARRAY
     items = owner.pending.between(start, end)[1]
     idle = (item for item in items if _is_idle(item, context.now_ms, idle_ms))
-    replies = []
+    replies, size, bytes_max = [], 0, reply_bytes_max(context)
     for item in islice(idle, limit):
         tag, at_ms, count = delivery_of(item)
         numbers = integer(max(context.now_ms - at_ms, 0)), integer(count)
         replies.append(array([item_id_reply(item), bulk(group.consumers[tag].name), *numbers]))
+        size += len(replies[-1])
+        check_reply_size(size, bytes_max)
     return array(replies)
 
 

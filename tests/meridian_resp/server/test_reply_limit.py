@@ -38,6 +38,7 @@ def server() -> SimulatedServer:
         server.ask(client, request(*start.split(), VALUE))
     server.ask(client, "XGROUP CREATE s g 0")
     server.ask(client, "RPUSH list paged")
+    server.ask(client, request("JSON.SET", "j", "$", f'"{VALUE}"'))
     server.ask(client, SET_LIMIT)
     return server
 
@@ -54,6 +55,7 @@ def server() -> SimulatedServer:
         "SRANDMEMBER set -1000",
         "SORT set BY nosort" + " GET #" * 1000,
         "SORT list BY nosort" + " GET *" * 1000,
+        "JSON.MGET" + " j" * 500 + " $",
         "COMMAND DOCS" + " client" * 5000,
         "COMMAND INFO" + " client" * 5000,
     ],
@@ -67,6 +69,47 @@ def test_a_command_is_refused_before_it_builds_its_reply(
         assert server.ask(client, command).startswith(f"-{REFUSAL}".encode())
     assert server.ask(client, "HTTL h FIELDS 1 f") == b"*1\r\n:-1\r\n"
     assert server.ask(client, "XPENDING s g - + 10") == b"*0\r\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "groups", "entries"),
+    [
+        ("XPENDING t 0 - + 500", 1, 500),
+        ("XINFO STREAM t FULL COUNT 0", 1, 500),
+        ("XINFO STREAM t FULL", 30, 10),
+    ],
+)
+def test_a_repeated_consumer_name_counts(
+    server: SimulatedServer, command: str, groups: int, entries: int
+) -> None:
+    client = server.connect()
+    for _ in range(entries):
+        server.ask(client, "XADD t * f v")
+    for group in map(str, range(groups)):
+        server.ask(client, f"XGROUP CREATE t {group} 0")
+        server.ask(client, request("XREADGROUP", "GROUP", group, VALUE, "STREAMS", "t", ">"))
+    with memory_below(20):
+        assert server.ask(client, command).startswith(f"-{REFUSAL}".encode())
+
+
+def test_sort_keeps_one_weight_for_equal_elements(server: SimulatedServer) -> None:
+    client = server.connect()
+    server.ask(client, "RPUSH list" + " paged" * 500)
+    with memory_below(20):
+        assert server.ask(client, "SORT list BY * ALPHA LIMIT 0 1") == b"*1\r\n$5\r\npaged\r\n"
+
+
+@pytest.mark.parametrize(("key", "count"), [("k", 2), ("paged", 1), ("missing", 100)])
+def test_sort_stores_no_more_values_than_a_transaction(
+    server: SimulatedServer, key: str, count: int
+) -> None:
+    client = server.connect()
+    server.ask(client, "CONFIG SET transaction-size-max-bytes 2mb")
+    server.ask(client, "RPUSH names" + f" {key}" * 200)
+    with memory_below(20):
+        reply = server.ask(client, "SORT names BY nosort STORE list" + " GET *" * count)
+    assert reply.startswith(b"-ERR SORT would store more than transaction-size-max-bytes")
+    assert server.ask(client, "LLEN list") == b":1\r\n"
 
 
 def test_a_transaction_with_a_long_reply_is_executed_completely(server: SimulatedServer) -> None:
