@@ -31,6 +31,17 @@ def test_an_undone_write_invalidates_nothing_and_the_key_stays_tracked() -> None
     assert cache.take() == KEY
 
 
+def test_a_tracked_key_that_is_written_then_read_is_invalidated_once_after_the_reply() -> None:
+    server = SimulatedServer().open()
+    cache, writer = tracking(server), server.connect()
+    server.ask(cache, "GET k")
+    assert server.ask(cache, "MULTI", "SET k 1", "GET k", "EXEC").endswith(b"$1\r\n1\r\n" + KEY)
+    server.ask(writer, "SET k 2")
+    assert server.ask(cache, "GET k") == b"$1\r\n2\r\n"
+    server.ask(writer, "SET k 3")
+    assert cache.take() == KEY
+
+
 def test_invalidations_wait_for_the_fsync() -> None:
     server = SimulatedServer(appendfsync=AppendFsync.ALWAYS).open()
     cache = tracking(server, "BCAST")
