@@ -366,6 +366,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Blocked clients are served in the tick of the transaction, which has one time.",
     ),
     KnownDifference(
+        "store-over-another-type",
+        "a blocked pop, after a command such as ZUNIONSTORE or SORT with STORE has replaced a "
+        "value of another type at its key",
+        "stays blocked, even if more elements are added; also in Redis 8.8",
+        "gets the element",
+        "A client should not wait while its key has elements. Redis does wake it after RENAME "
+        "or COPY.",
+    ),
+    KnownDifference(
         "script-pattern-errors",
         "errors of string.find, match, gmatch and gsub in a script",
         "name the line",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 
+import pytest
 import trio
 
 from tests.harness.failing_files import FailWhile
@@ -39,6 +40,20 @@ def test_an_element_that_comes_in_a_pause_waits_for_its_end() -> None:
     assert server.ask(other, "LLEN k", "CLIENT UNPAUSE") == b":1\r\n+OK\r\n"
     server.ask(other, "PING")
     assert waiting.take() == POPPED
+
+
+@pytest.mark.parametrize(
+    ("pop", "store"),
+    [("BZMPOP 0 1 k MIN", "ZUNIONSTORE k 1 source"), ("BLPOP k 0", "SORT source ALPHA STORE k")],
+)
+def test_a_result_that_replaces_another_type_wakes_a_client(pop: str, store: str) -> None:
+    server = SimulatedServer().open()
+    waiting, other = server.connect(), server.connect()
+    server.ask(waiting, pop)
+    server.ask(other, "ZADD source 1 member", "SET k text")
+    assert waiting.take() == b""
+    server.ask(other, store)
+    assert b"member" in waiting.take()
 
 
 def test_unblock_does_not_end_a_pause() -> None:
