@@ -261,6 +261,13 @@ def _keeping_expiry(spec: CommandSpec, arguments: Words, key: bytes, change: Liv
     return [*_whole(key, change)[:3], b"KEEPTTL"]
 
 
+def _bitop(spec: CommandSpec, arguments: Words, key: bytes, change: Live | None) -> Words:
+    """Sends the result of an operation that Redis 7.0 does not have."""
+    if arguments[1].upper() in (b"AND", b"OR", b"XOR", b"NOT"):
+        return as_given(spec, arguments)
+    return [b"DEL", key] if change is None else _whole(key, change)
+
+
 def _restore(spec: CommandSpec, arguments: Words, key: bytes, change: Live | None) -> Words:
     """Encodes the value again, because the given payload may be too new for the replica."""
     if change is None:
@@ -297,7 +304,7 @@ def _each(names: str, rewrite: Rewrite) -> Iterable[tuple[str, Rewrite]]:
 
 _AS_GIVEN: Final = """
 del unlink rename renamenx copy move flushdb flushall swapdb
-mset msetnx append setrange incr decr incrby decrby setbit bitfield bitop
+mset msetnx append setrange incr decr incrby decrby setbit bitfield
 lpush rpush lpushx rpushx lpop rpop lmove rpoplpush lset linsert lrem ltrim
 smove sunionstore sinterstore sdiffstore zpopmin zpopmax zdiffstore
 xdel xsetid xack
@@ -313,6 +320,7 @@ REWRITES: Final[dict[str, Rewrite]] = dict(
         *_each("blmove brpoplpush", _move),
         *_each("restore restore-asking", _restore),
         ("set", _set),
+        ("bitop", _bitop),
         ("incrbyfloat", _keeping_expiry),
     ]
 )

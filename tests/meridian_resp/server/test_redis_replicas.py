@@ -87,6 +87,9 @@ async def server() -> AsyncIterator[SimulatedServer]:
         ("MSETEX 1 a 1; DELIFEQ a 1; HSETEX h FIELDS 1 f v; HGETDEL h FIELDS 1 f",
          "SET a 1; DEL a; HSET h f v; HDEL h f"),
         ("XADD s 1 f v; XDELEX s IDS 1 1", "XADD s 1-0 f v; XDEL s 1-0"),
+        ("SET a 1; BITOP or r a b; BITOP diff r a b; BITOP DIFF1 r b a; BITOP ANDOR r a a;"
+         " BITOP ONE r b",
+         "SET a 1; BITOP or r a b; SET r 1; SET r 1; SET r 1; DEL r"),
     ],
 )  # fmt: skip
 async def test_writes_become_commands_of_redis_7(
