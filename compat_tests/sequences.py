@@ -19,6 +19,8 @@ _UNORDERED = frozenset(
     | {"SMEMBERS", "SPOP", "SRANDMEMBER", "SUNION", "SINTER", "SDIFF"}
 )
 _UNITS_MS = {"TTL": 1000, "EXPIRETIME": 1000, "PTTL": 1, "PEXPIRETIME": 1}
+#: These fields of a consumer group may differ after a random sequence.
+_COUNTERS = (b"entries-read", b"lag")
 
 
 #: The reply of Redis to SORT if any earlier command had a number out of range.
@@ -32,7 +34,11 @@ def _without_signed_zeros(reply: bytes) -> bytes:
 
 
 def agree(
-    command: Sequence[bytes], redis: bytes, meridian: bytes, tolerance_ms: float = 0
+    command: Sequence[bytes],
+    redis: bytes,
+    meridian: bytes,
+    tolerance_ms: float = 0,
+    ignored: Sequence[bytes] = (),
 ) -> bool:
     """Return whether two raw replies to a command agree as far as they can."""
     name = command[0].decode().upper()
@@ -58,7 +64,8 @@ def agree(
     ):
         return _up_to_zero_bytes(one) == _up_to_zero_bytes(other)
     if name in ("XINFO", "XPENDING"):
-        return _agree_up_to_times(_stream_facts(one), _stream_facts(other), name, tolerance_ms)
+        one, other = _stream_facts(one, ignored), _stream_facts(other, ignored)
+        return _agree_up_to_times(one, other, name, tolerance_ms)
     if name == "RANDOMKEY":
         return (one is None) == (other is None)
     if name == "SCAN":
@@ -83,9 +90,8 @@ def _agree_up_to_order(name: str, one: Any, other: Any) -> bool:
     return False
 
 
-def _stream_facts(reply: Any) -> Any:
-    """Returns a reply of XINFO with lists in place of maps, and without known differences."""
-    reason_for("stream-lag")
+def _stream_facts(reply: Any, ignored: Sequence[bytes]) -> Any:
+    """Returns a reply of XINFO as lists, without tree sizes and `ignored` fields of groups."""
     reason_for("stream-tree")
     if isinstance(reply, dict):
         reply = [item for pair in reply.items() for item in pair]
@@ -93,10 +99,10 @@ def _stream_facts(reply: Any) -> Any:
         return reply
     if reply[2:3] == [b"radix-tree-keys"]:
         reply = reply[:2] + reply[6:]
-    if reply[:1] == [b"name"] and b"entries-read" in reply:
-        at = reply.index(b"entries-read")
-        reply = reply[: at + 1] + reply[at + 2 : at + 3] + reply[at + 4 :]
-    return [*map(_stream_facts, reply)]
+    if ignored and reply[:1] == [b"name"] and b"entries-read" in reply:
+        reason_for("stream-lag")
+        reply = [item for pair in _pairs_of(reply) if pair[0] not in ignored for item in pair]
+    return [_stream_facts(item, ignored) for item in reply]
 
 
 def _agree_up_to_times(one: Any, other: Any, name: str, tolerance_ms: float) -> bool:
@@ -114,7 +120,7 @@ def _agree_up_to_times(one: Any, other: Any, name: str, tolerance_ms: float) -> 
     )
 
 
-def stream_contents(client: RawClient, key: bytes) -> Any:
+def stream_contents(client: RawClient, key: bytes, ignored: Sequence[bytes] = ()) -> Any:
     """Returns the entries, counters, groups and pending entries of a stream, without times."""
 
     def without_times(item: Any) -> Any:
@@ -122,7 +128,8 @@ def stream_contents(client: RawClient, key: bytes) -> Any:
             return [*map(without_times, item)]
         return "time" if isinstance(item, int) and item > 10**12 else item
 
-    return without_times(_stream_facts(client.value("XINFO", "STREAM", key, "FULL", "COUNT", 0)))
+    reply = client.value("XINFO", "STREAM", key, "FULL", "COUNT", 0)
+    return without_times(_stream_facts(reply, ignored))
 
 
 def _up_to_zero_bytes(items: list[bytes | None]) -> list[bytes | None]:
@@ -187,7 +194,8 @@ class Runner:
         if name == "EXEC":
             is_right = self._agree_exec(queued, redis, meridian)
         else:
-            is_right = agree(step.command, redis, meridian, connection.clock_tolerance_ms)
+            tolerance_ms = connection.clock_tolerance_ms
+            is_right = agree(step.command, redis, meridian, tolerance_ms, _COUNTERS)
         if not is_right:
             connection.fail(f"connection {index}: the replies to {name} differ", redis, meridian)
         if redis == b"+QUEUED\r\n":
@@ -206,14 +214,15 @@ class Runner:
         tolerance_ms = self._inspector.clock_tolerance_ms
         pairs = list(zip(split_elements(redis), split_elements(meridian), strict=False))
         return len(pairs) == len(queued) == len(split_elements(meridian)) and all(
-            agree(command, one, other, tolerance_ms) or _are_references(command, one, other)
+            agree(command, one, other, tolerance_ms, _COUNTERS)
+            or _are_references(command, one, other)
             for command, (one, other) in zip(queued, pairs, strict=True)
         )
 
     def compare_contents(self) -> None:
         """Compare keys, values, types and lifetimes of all databases."""
-        redis = contents(self._inspector.redis)
-        meridian = contents(self._inspector.meridian)
+        redis = contents(self._inspector.redis, _COUNTERS)
+        meridian = contents(self._inspector.meridian, _COUNTERS)
         assert redis.keys() == meridian.keys(), "the keys differ"
         tolerance_ms = self._inspector.clock_tolerance_ms
         for key, (value, kind, expiry) in redis.items():
@@ -235,7 +244,9 @@ READING: dict[bytes, tuple[Argument, ...]] = {
 }
 
 
-def contents(client: RawClient) -> dict[tuple[int, bytes], tuple[Any, Any, int]]:
+def contents(
+    client: RawClient, ignored: Sequence[bytes] = ()
+) -> dict[tuple[int, bytes], tuple[Any, Any, int]]:
     """Return value, type and expiry time in ms of every key, by database and name."""
     found: dict[tuple[int, bytes], tuple[Any, Any, int]] = {}
     for database in range(DATABASES):
@@ -258,7 +269,7 @@ def contents(client: RawClient) -> dict[tuple[int, bytes], tuple[Any, Any, int]]
                 reason_for("hyperloglog")
                 whole = client.value("PFCOUNT", key)
             elif kind == b"stream":
-                whole = stream_contents(client, key)
+                whole = stream_contents(client, key, ignored)
             elif kind == b"zset":
                 whole = [b"0" if item == b"-0" else item for item in value]
             found[database, key] = (whole, kind, expiry)

@@ -68,7 +68,7 @@ class Linked:
         self.wait_caught_up()
         assert "CRITICAL" not in self.replica.output.read_text(errors="replace"), note
         assert self.writer.do("DEBUG", "DIGEST") == self.reader.do("DEBUG", "DIGEST"), note
-        assert contents(self.writer) == contents(self.reader), note
+        assert contents(self.writer, [b"lag"]) == contents(self.reader, [b"lag"]), note
 
 
 def information(client: RawClient, section: str = "replication") -> dict[str, str]:
