@@ -232,3 +232,11 @@ async def test_options_may_follow_the_fields_of_a_hash() -> None:
         f"HPEXPIREAT fields {at_ms + 1} FIELDS 1 a GT",
     )
     assert parse(replica.ask("HPEXPIRETIME fields FIELDS 2 a FIELDS")) == [at_ms + 1, at_ms]
+
+
+async def test_sort_may_store_more_than_a_transaction_until_the_promotion() -> None:
+    replica, command = await with_old_data(), "SORT names BY nosort GET * STORE out"
+    assert replica.ask("CONFIG SET transaction-size-max-bytes 2mb") == b"+OK\r\n"
+    await replica.apply(request("SET", "k", "v" * 100_000), "RPUSH names" + " k" * 30, command)
+    assert replica.ask("LLEN out", "REPLICAOF NO ONE") == b":30\r\n+OK\r\n"
+    assert replica.ask(command).startswith(b"-ERR SORT would store more")

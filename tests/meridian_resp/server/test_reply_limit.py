@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 from trio.abc import Clock
 
 from meridian_resp.scripting import interpreter
@@ -183,3 +184,22 @@ async def test_the_limit_holds_for_forwarded_requests(autojump_clock: Clock) -> 
         assert replies[:20] == [VALUE] * 20
         assert replies[20].startswith("ERR The command was executed, but")
         assert replies[21] == 1
+
+
+async def test_forwarded_scripts_and_functions_have_the_limit_of_scripts(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reply_limit, "SCRIPT_REPLY_BYTES_MAX", 4 << 20)
+    body = "return #redis.pcall('MGET', unpack(KEYS))"
+    library = f"#!lua name=l\nredis.register_function('f', function(KEYS) {body} end)"
+    async with joined(4) as servers:
+        client, key = servers.connect(4), KEYS[1]
+        await client.ask(request("SET", key, VALUE))
+        assert servers.map is not None
+        servers.set_map(replace(servers.map, settings={"library l": library}))
+        for number in servers.running:
+            await servers.ask(number, SET_LIMIT)
+        for start in (("EVAL", body), ("FCALL", "f")):
+            assert await client.ask(request(*start, "30", *[key] * 30)) == 30
+            reply = await client.ask(request(*start, "50", *[key] * 50))
+            assert reply.startswith(interpreter.OUT_OF_MEMORY.decode())
