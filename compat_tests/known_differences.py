@@ -186,7 +186,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "`lag` and `entries-read` of XINFO, after entries were removed before a group read them",
         "7.0 can count the removed entries as lag forever",
         "`lag` is the number of undelivered entries, or null. The next delivery corrects "
-        "`entries-read`. ENTRIESREAD does not count for a group before the first entry",
+        "`entries-read`. ENTRIESREAD does not count for a group before the first entry. A wrong "
+        "counter from ENTRIESREAD, or from data of Redis, can still give a wrong `lag`",
         "A false lag misleads monitoring. Redis 8 has corrected it too.",
     ),
     KnownDifference(
