@@ -17,6 +17,7 @@ from cluster.identity import NodeId
 from cluster.replication.layout import Layout
 from cluster.slots import SlotSet
 from storage.errors import StorageError
+from storage.filenames import CURRENT
 
 if TYPE_CHECKING:
     from cluster.metadata.values import ClusterMap
@@ -38,18 +39,21 @@ def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Eng
     slots = _find_moved_slots(state, cluster_map)
     if not slots:
         return
-    files, name = engine.store.files, f"{_PREFIX}{engine.appended_offset}"
-    path = os.path.join(files.directory, name)
+    files, number = engine.store.files, engine.appended_offset
+    stem = os.path.join(files.directory, _PREFIX)
     logger.warning("These slots of the restored directory have moved or split since: %s", slots)
     try:
-        engine.copy_to(files.subdirectory(name))
+        # A complete copy may be from another restore, or from another node through a link.
+        while (target := files.subdirectory(f"{_PREFIX}{number}")).exists(CURRENT):
+            number += 1
+        engine.copy_to(target)
     except (OSError, StorageError) as failure:
         raise ClusterStopped(
-            f"this restored directory may have the last copy of some keys, and {path} cannot be"
-            f" written: {failure}. Make room, or replace that directory by a symbolic link to an"
-            " empty one on another disk. Then start again"
+            f"this restored directory may have the last copy of some keys, and {stem}{number}"
+            f" cannot be written: {failure}. Make room, or replace that directory by a symbolic"
+            " link to an empty one on another disk. Then start again"
         ) from None
-    logger.warning("Saved all keys of this node in %s. %s", path, _ADVICE)
+    logger.warning("Saved all keys of this node in %s%d. %s", stem, number, _ADVICE)
 
 
 def log_safety_copies(directory: str) -> None:

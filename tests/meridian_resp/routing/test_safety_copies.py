@@ -15,6 +15,7 @@ from cluster.metadata.member_changes import accept_old_copy
 from cluster.transfers import RECLAIM_AFTER_S
 from storage.engine import Engine
 from storage.keys import is_system_key, user_key_of
+from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import JoinedServers
@@ -104,3 +105,19 @@ async def test_nothing_is_dropped_if_the_keys_cannot_be_saved(
     servers.kill(3)
     await servers.start(3)
     assert servers[3].files.subdirectories
+
+
+async def test_another_directory_with_the_same_name_is_not_taken_for_the_copy(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await miss(servers, "move")
+    await servers.start(3, is_confirmed=False)
+    files = servers[3].files
+    async with running(CrashableFileSystem()) as other:
+        other.copy_to(files.subdirectory(f"safety-copy-{servers[3].engine.appended_offset}"))
+    await follow(servers, maps)
+    saved = []
+    for copy in files.subdirectories.values():
+        async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+            saved.append(keys_of(engine))
+    assert saved == [set(), STORED]
