@@ -287,7 +287,8 @@ class Gathering:
             found += [key for key in keys if slot_of(key) <= last]
             end = (last + 1) << 32
             cursor = min(int(head[2]) or end, end)
-            if cursor < end or len(found) >= count:
+            # With COUNT 1, `restore --slots` scans a range although the next one is not served.
+            if cursor < end or len(found) >= count or count == 1:
                 break
         else:
             cursor = 0

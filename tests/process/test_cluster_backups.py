@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -214,3 +215,19 @@ def test_a_backup_without_unserved_slots_is_never_taken_for_complete(
     assert ctl(single, "restore", backup, "--skip-unserved") == 3
     assert single.dbsize() == len(TAGS)
     assert ctl(single, "backup", "--skip-unserved", tmp_path / "whole") == 0
+
+
+def test_slots_are_restored_while_the_next_ones_are_not_served(
+    single: redis.Redis, tmp_path: Path
+) -> None:
+    single.mset({f"key:{number}": 1 for number in range(2000)})
+    assert ctl(single, "backup", tmp_path / "backup") == 0
+    with cluster_of(tmp_path, 2, options=(*PATIENT, "--cluster-replicas", "1")) as started:
+        form(started)
+        node, down = started
+        own = json.loads(node.ask("MERIDIAN CLUSTER-STATUS"))["node"]
+        down.kill()
+        slots = " ".join([it["slots"] for it in partitions(node) if it["leader"] == own])
+        with client_of(node.port) as client:
+            assert ctl(client, "restore", "--slots", slots, tmp_path / "backup") == 0
+            assert 0 < client.dbsize() < 2000

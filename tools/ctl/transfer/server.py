@@ -122,7 +122,8 @@ class Server:
             for first, last in slots.ranges:
                 cursor = first << 32  # the upper half of a cursor is its slot
                 while cursor >> 32 <= last:
-                    following, keys = as_list(self.call("SCAN", cursor))
+                    # A higher count would go on to the next partition, which may have no leader.
+                    following, keys = as_list(self.call("SCAN", cursor, "COUNT", 1))
                     for key in map(as_bytes, as_list(keys)):
                         if slot_of(key) in slots:
                             return key
