@@ -25,9 +25,7 @@ _PIECE_BYTES: Final = 1 << 20
 def copy_directory(store: Store, manifest: ManifestState, target: FileSystem) -> None:
     """See `Engine.copy_to`."""
     files = store.files
-    if target.exists(CURRENT):
-        target.sync_dir()
-        return
+    assert not target.exists(CURRENT), target.directory
     # Writing to a link that an interrupted attempt has left would change the original table.
     for name in filter(parse_name, target.names()):
         target.unlink(name)

@@ -314,13 +314,14 @@ class Engine:
             await trio.sleep(SPARE_POLL_S)
 
     def copy_to(self, target: FileSystem) -> None:
-        """Writes a durable data directory with all that is appended, unless `target` is one.
+        """Writes a durable data directory with all that is appended. `target` must not be one.
 
         Blocks the Trio thread, so no task can append to the log or remove a table meanwhile. It
         copies the unflushed log, and the tables only if they cannot be linked.
 
         Raises:
-            OSError, StorageError: the copy is incomplete. Another call starts it again.
+            OSError, StorageError: the copy may be incomplete. It then lacks CURRENT, and another
+                call starts it again.
         """
         copy_directory(self.store, self._table_set.state, target)
 

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import product
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import trio
 from trio.abc import Clock
 
+from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.filenames import CURRENT
+from storage.manifest.log import read_manifest
+from storage.wal.log_state import log_state
 from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at, fail_at
 from tests.storage.test_engine import options, put, running, versions
@@ -35,15 +40,28 @@ async def read(files: CrashableFileSystem) -> dict[bytes, int]:
 
 async def test_a_copy_is_complete_at_any_step_of_flushes(autojump_clock: Clock) -> None:
     copies = []
-    async with running(CrashableFileSystem()) as engine:
+
+    async def copy_after(function: Callable[..., Any], *arguments: object) -> Any:
+        """Copies when a thread has done its work, but its task has not continued yet."""
+        result = await run_inline(function, *arguments)
+        engine.copy_to(copy := CrashableFileSystem())
+        log = log_state(read_manifest(engine.store.files))
+        copies.append((copy, versions(engine), log.first_number))
+        return result
+
+    engine = Engine(options(), CrashableFileSystem(), run_blocking=copy_after)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(engine.run)
         for number in range(150):
             put(engine, number % 70, number + 1, size=300)
             await trio.lowlevel.checkpoint()
-            engine.copy_to(copy := CrashableFileSystem())
-            copies.append((copy, versions(engine)))
         assert engine.statistics().flushes > 1
-    for copy, expected in copies:
+        nursery.cancel_scope.cancel()
+    for copy, expected, first_number in copies:
         assert await read(copy) == expected
+        manifest = read_manifest(copy)
+        # Tables and log must not overlap: entries of groups would be applied twice.
+        assert log_state(manifest).first_number == first_number
 
 
 async def test_a_copy_can_be_interrupted_at_any_call(autojump_clock: Clock) -> None:
@@ -60,7 +78,10 @@ async def test_a_copy_can_be_interrupted_at_any_call(autojump_clock: Clock) -> N
         assert {copy.exists(CURRENT) for copy in interrupted} == {False, True}
         for copy in interrupted:
             copy.on_call = FailWhile(errno.EXDEV, lambda operation, _: operation == "link")
-            engine.copy_to(copy)
+            if copy.exists(CURRENT):
+                copy.sync_dir()
+            else:
+                engine.copy_to(copy)
     for copy in (*interrupted, files):
         assert await read(copy) == expected
 
