@@ -220,6 +220,24 @@ def test_backups_from_a_rolling_restart_are_accepted_together(count: int) -> Non
     assert all(current.partitions[n].voters == one.voters for n, one in partitions.items())
 
 
+@pytest.mark.parametrize("count", [3, 5])
+def test_copies_that_start_one_by_one_follow_a_node_that_joined_later(count: int) -> None:
+    world = formed(count)
+    old, nodes = list(world.machines), tuple(machine.node for machine in world.machines)
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in old]
+    world.meet(new := world.world.add(world.options))
+    world.run(10.0)
+    for machine, copy in zip(old, copies, strict=True):
+        world.world.crash(machine, "kept")
+        machine.disk = copy
+    world.run_until(lambda: len(new.state.live_members()) == 1, within_s=300.0)
+    world.must(new, AcceptOldCopies(nodes))
+    for machine in old:
+        world.world.start(machine)
+        world.run_until(world.is_agreed, within_s=120.0)
+    assert [map_of(machine).cluster for machine in old] == [map_of(new).cluster] * count
+
+
 def test_a_newer_backup_does_not_follow_an_older_one() -> None:
     world = formed(is_stop_expected=True)
     nodes = restore_rolling_backups(world)

@@ -308,7 +308,9 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 yield Line(f"All writes of {node} after the copy was made are lost.", {})
             yield Line(
                 "Without a majority of voters, this node continues under a new cluster id. It must"
-                " have the newest backup: nodes with a newer one would stay a separate cluster.",
+                " have the newest backup: nodes with a newer one would stay a separate cluster."
+                " So may nodes that start together: start each when `meridian-ctl status` on the"
+                " previous one shows the same cluster id as here.",
                 {},
             )
             yield Line(
