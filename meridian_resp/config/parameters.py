@@ -166,7 +166,8 @@ class Parameters(StorageParameters):
     transaction_size_max_bytes: int = memory(
         "transaction-size-max-bytes", 64 * _MEGABYTE, _MEGABYTE, Section.LIMITS,
         "Most data that a script or transaction may write, or that MULTI may queue. Each key and"
-        " element counts 160 bytes more than its size. Beyond it nothing is written.",
+        " element counts 160 bytes more than its size. Beyond it nothing is written. It also"
+        " limits SORT with GET and STORE.",
         maximum=1024 * _MEGABYTE, redis_default=1024 * _MEGABYTE,
     )
     proto_max_bulk_len_bytes: int = memory(

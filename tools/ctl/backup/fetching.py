@@ -135,8 +135,8 @@ class Fetching:
                 attempts += 1
                 if attempts >= _ATTEMPTS_MIN and self._pace.clock() > deadline:
                     text = f"slot {slot} cannot be read: {error}"
-                    if str(error).startswith(("CLUSTERDOWN", "NOQUORUM")) and not self._unserved:
-                        text += ". --skip-unserved takes the slots that are served"
+                    if str(error).startswith(("CLUSTERDOWN", "NOQUORUM")):
+                        text += ". To save the other slots, run it again with --skip-unserved"
                     raise Failure(text) from error
                 self._pace.sleep(self._pace.interval_s)
 

@@ -84,8 +84,8 @@ def _add_skipping(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--skip-unserved",
         action="store_true",
-        help="go on without slots that have no leader when the backup begins; the exit code is"
-        f" then {INCOMPLETE}",
+        help="go on without slots that are not served, or that the backup lacks; the exit code"
+        f" is then {INCOMPLETE}",
     )
 
 

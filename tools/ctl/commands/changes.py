@@ -309,8 +309,8 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
             yield Line(
                 "Without a majority of voters, this node continues under a new cluster id. It must"
                 " have the newest backup: nodes with a newer one would stay a separate cluster."
-                " So may nodes that start together: start each when `meridian-ctl status` on the"
-                " previous one shows the same cluster id as here.",
+                " Nodes that start together can also form a separate cluster. Start one at a time,"
+                " and wait until `meridian-ctl status` shows the same cluster id there as here.",
                 {},
             )
             yield Line(
