@@ -314,7 +314,7 @@ class Engine:
             await trio.sleep(SPARE_POLL_S)
 
     def copy_to(self, target: FileSystem) -> None:
-        """Writes a durable data directory with all that is appended. `target` must not be one.
+        """Writes a durable data directory with all appended records. `target` must lack CURRENT.
 
         Blocks the Trio thread, so no task can append to the log or remove a table meanwhile. It
         copies the unflushed log, and the tables only if they cannot be linked.

@@ -28,11 +28,11 @@ KEYS: Final = Argument("key", "key", key_spec_index=0, multiple=True)
 TIMEOUT: Final = Argument("timeout", "double")
 FRACTIONS: Final = ("6.0.0", "`timeout` may have a fraction.")
 VALUE: Final = Argument("value")
+KEY_VALUE_PAIRS: Final = Argument("key_value", "block", multiple=True, arguments=(KEY, VALUE))
 
 #: An internal option for a command that Redis has sent to its replicas; see transfer/received.py.
 #: The command then fails unless it is certain to have the same result as in Redis.
 REPLAYED: Final = b"MERIDIAN-REPLAYED"
-KEY_VALUE_PAIRS: Final = Argument("key_value", "block", multiple=True, arguments=(KEY, VALUE))
 
 
 def integer(name: str, token: str | None = None, *, optional: bool = False) -> Argument:

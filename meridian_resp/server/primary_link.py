@@ -31,7 +31,7 @@ from meridian_resp.session.primary_port import LinkState, LinkStatus
 from meridian_resp.session.registry import Flag
 from meridian_resp.transfer.psync import Backlog, LinkError, Location, Source, printable
 from meridian_resp.transfer.rdb import Key, Library, ModuleData, RdbError, RdbReader
-from meridian_resp.transfer.received import PRODUCER_IDS, CommandReader
+from meridian_resp.transfer.received import PRODUCER_IDS_NOTE, CommandReader
 from meridian_resp.transfer.replication import ALL_TYPES
 from storage import StorageError
 from storage.blocking import run_in_thread
@@ -423,7 +423,7 @@ class PrimaryLink:
             while keys := await _in_thread(_next_keys, items, libraries, notes):
                 await self._replaying.load(keys)
             if reader.has_producers:
-                notes.add(PRODUCER_IDS)
+                notes.add(PRODUCER_IDS_NOTE)
             for note in sorted(notes):
                 logger.warning("This replica does not have %s", note)
             position = Position(

@@ -32,8 +32,8 @@ from meridian_resp.transfer.received import (
     INDEXES_MARK,
     Unit,
     deletes_inside_document,
+    drop_unsupported,
     for_replay,
-    without_omissions,
 )
 from storage import StorageError
 
@@ -175,7 +175,7 @@ class Replaying:
         session.database = self._keyspace.databases[position.database]
         for unit in units:
             run = self._transaction if unit.is_transaction else self._commands
-            commands, omissions = without_omissions(unit.commands)
+            commands, omissions = drop_unsupported(unit.commands)
             for omission in sorted(omissions - self._omissions):
                 self._omissions.add(omission)
                 logger.warning("This replica does not have %s", omission)

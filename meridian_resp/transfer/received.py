@@ -28,7 +28,7 @@ OF_REDISEARCH: Final = frozenset(
     b"FT._CREATEIFNX FT._ALTERIFNX FT._DROPINDEXIFX FT._ALIASADDIFNX FT._ALIASDELIFX"
     b" FT.ALIASUPDATE FT.SYNUPDATE FT.DICTADD FT.DICTDEL".split()
 )
-PRODUCER_IDS: Final = "the ids by which XADD IDMP finds duplicates"
+PRODUCER_IDS_NOTE: Final = "the ids by which XADD IDMP finds duplicates"
 #: With these options, Redis sorts and leaves the order of ties open. That order depends on its
 #: C library, on its partial sort, and on the seed of its hash tables.
 _UNSTABLE: Final = {
@@ -121,7 +121,7 @@ def deletes_inside_document(command: list[bytes]) -> bool:
     return is_deletion and command[2] not in (b"$", b".")
 
 
-def without_omissions(commands: list[list[bytes]]) -> tuple[list[list[bytes]], set[str]]:
+def drop_unsupported(commands: list[list[bytes]]) -> tuple[list[list[bytes]], set[str]]:
     """Drops changes of state that a snapshot also loses. Returns the rest, and what is lost."""
     kept, omissions = [], set()
     for command in commands:
@@ -129,10 +129,10 @@ def without_omissions(commands: list[list[bytes]]) -> tuple[list[list[bytes]], s
         if command[0] in OF_REDISEARCH:
             omissions.add("the search indexes of Redis")
         elif command[0] in (b"XCFGSET", b"XIDMPRECORD"):
-            omissions.add(PRODUCER_IDS)
+            omissions.add(PRODUCER_IDS_NOTE)
         elif options.pop(b"IDMP", None) or options.pop(b"IDMPAUTO", None):
-            omissions.add(PRODUCER_IDS)
-            if rest[:1] != [b"*"]:  # Redis also sends a duplicate, which has got no id
+            omissions.add(PRODUCER_IDS_NOTE)
+            if rest[:1] != [b"*"]:  # Redis also sends rejected duplicates, still with `*`
                 kept.append([*command[:2], *chain.from_iterable(options.values()), *rest])
         else:
             kept.append(command)

@@ -29,7 +29,7 @@ BAD_BIT: Final = "ERR bit is not an integer or out of range"
 
 _OPERATIONS: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
 #: These combine the first source with the union of the others.
-_COMPARISONS: Final[dict[bytes, Callable[[int, int], int]]] = {
+_FIRST_WITH_OTHERS: Final[dict[bytes, Callable[[int, int], int]]] = {
     b"DIFF": lambda first, others: first & ~others,
     b"DIFF1": lambda first, others: others & ~first,
     b"ANDOR": operator.and_,
@@ -167,11 +167,11 @@ def bitpos(context: Context, arguments: list[bytes]) -> Reply:
 def bitop(context: Context, arguments: list[bytes]) -> Reply:
     """BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destkey key [key ...]."""
     name = arguments[1].upper()
-    if name not in (b"NOT", b"ONE", *_OPERATIONS, *_COMPARISONS):
+    if name not in (b"NOT", b"ONE", *_OPERATIONS, *_FIRST_WITH_OTHERS):
         raise CommandError(SYNTAX)
     if name == b"NOT" and len(arguments) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    if name in _COMPARISONS and len(arguments) == 4:
+    if name in _FIRST_WITH_OTHERS and len(arguments) == 4:
         raise CommandError(
             f"ERR BITOP {name.decode()} must be called with at least two source keys."
         )
@@ -192,8 +192,8 @@ def bitop(context: Context, arguments: list[bytes]) -> Reply:
 def _combined(name: bytes, numbers: Iterator[int]) -> int:
     if name in _OPERATIONS:
         return reduce(_OPERATIONS[name], numbers)
-    if name in _COMPARISONS:
-        return _COMPARISONS[name](next(numbers), reduce(operator.or_, numbers))
+    if name in _FIRST_WITH_OTHERS:
+        return _FIRST_WITH_OTHERS[name](next(numbers), reduce(operator.or_, numbers))
     seen = repeated = 0  # ONE keeps the bits that exactly one source has
     for number in numbers:
         repeated |= seen & number

@@ -19,8 +19,8 @@ from meridian_resp.transfer.received import (
     CommandReader,
     Unit,
     deletes_inside_document,
+    drop_unsupported,
     for_replay,
-    without_omissions,
 )
 from tools.connection import ErrorReply
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
@@ -129,7 +129,7 @@ class Following:
 
     def _feed(self, data: bytes) -> Iterator[Line]:
         for unit in self._reader.feed(data):
-            unit.commands, omissions = without_omissions(unit.commands)
+            unit.commands, omissions = drop_unsupported(unit.commands)
             for omission in sorted(omissions - self._omissions):
                 self._omissions.add(omission)
                 note = f"{omission} are not imported"
