@@ -20,6 +20,11 @@ _LINE_END: Final = b"\r\n"
 #: Finds elements other than bulk strings, integers and arrays, and strings that look like them.
 _OTHER_TYPES: Final = re.compile(rb"\n[-+,#_%~(=|>]")
 _EXACT_MAX: Final = 10**17
+#: Upper bounds for the memory of Lua 5.1, whose tables double when they grow: a string without its
+#: content, with its places in an array and in the string table; a small table; an entry of a map.
+STRING_BYTES: Final = 90
+_TABLE_BYTES: Final = 170
+_ENTRY_BYTES: Final = 120
 
 
 def argument_bytes(value: object) -> bytes | None:
@@ -44,6 +49,26 @@ def value_of(reply: bytes, make_table: MakeTable) -> object:
         reader.feed(reply)
         return _array(reader.gets(), make_table)
     return _Replies(reply, make_table).read()
+
+
+def estimate_memory(reply: bytes, available: int) -> int:
+    """Returns an upper bound for the bytes that a reply needs in Lua.
+
+    Parses the reply only if a quick, rough bound exceeds `available`.
+    """
+    rough = len(reply) + (_TABLE_BYTES + _ENTRY_BYTES) * reply.count(b"\n")
+    if rough <= available:
+        return rough
+    size, at = len(reply), 0
+    while at < len(reply) and size <= available:
+        end = reply.index(_LINE_END, at)
+        kind, line, at = reply[at], reply[at + 1 : end], end + 2
+        size += STRING_BYTES if kind in b"$:_" else _TABLE_BYTES
+        if kind in b"$=" and line != b"-1":
+            at += int(line) + 2
+        elif kind in b"%~":
+            size += _TABLE_BYTES + _ENTRY_BYTES * int(line)
+    return size
 
 
 def _array(items: Any, make_table: MakeTable) -> object:

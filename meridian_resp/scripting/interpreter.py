@@ -19,14 +19,14 @@ import attrs
 
 from meridian_resp import REDIS_VERSION
 from meridian_resp.protocol.replies import OK
-from meridian_resp.scripting.conversions import argument_bytes, value_of
+from meridian_resp.scripting.conversions import STRING_BYTES, argument_bytes, estimate_memory, value_of
 from meridian_resp.session.reply_limit import is_refused_in_script
 
 logger = logging.getLogger(__name__)
 #: Log messages of scripts.
 scripts = logging.getLogger("meridian.scripts")
 
-#: Maximum memory of a script, including garbage.
+#: Maximum memory of a script, including garbage, which can be half of it.
 MEMORY_BYTES_MAX: Final = 256 << 20
 #: Reserved for values that Python passes to Lua, and for the growth of Lua's string table.
 _RESERVE_BYTES: Final = 64 << 20
@@ -239,7 +239,7 @@ class Interpreter:
 
     def run(self, function: object, protocol: int, key_count: int, words: list[bytes]) -> bytes:
         """Runs a script with keys and arguments; returns the encoded reply. Raises Failure."""
-        size = 0
+        size = STRING_BYTES * len(words)
         for word in words:
             size += len(word)
         if size > _LONG_BYTES or self._lua.get_memory_used() > self._collect_at:
@@ -331,8 +331,8 @@ class Interpreter:
             return self._short_replies[reply]
         first = reply[0]
         if len(reply) > _LONG_BYTES:
-            # Short elements need more memory in Lua than in the reply.
-            self._require_room(2 * len(reply) + 100 * reply.count(b"\n"))
+            available = self._memory_until - self._lua.get_memory_used()
+            self._require_room(estimate_memory(reply, available))
         if first == _BULK:
             return reply[reply.index(_LINE_FEED) + 1 : -2]
         if first == _INTEGER:

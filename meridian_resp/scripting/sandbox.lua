@@ -231,8 +231,8 @@ function globals.pcall(...)
 end
 
 local function xpcall_results(is_good, ...)
-  if not is_good and stop_error then
-    stop()
+  if not is_good and (stop_error or (...) == NO_MEMORY) then
+    caught((...)) -- Lua calls no handler when it gets no more memory
   end
   return is_good, ...
 end
@@ -733,6 +733,9 @@ end
 
 local load_library = registration(environment, globals, redis, protect, compiled, run)
 
+-- A step of the collector does the same work however much was allocated, so long strings would fill
+-- the memory with garbage. With 0, a whole cycle runs whenever the memory in use has doubled.
+collectgarbage('setstepmul', 0)
 set_seed(host.seed())
 sethook(on_hook, '', INSTRUCTIONS)
 -- Nothing may be found in the real globals: Python's side of each call looks for `debug` there.

@@ -42,6 +42,7 @@ HUNGRY = {
     "pcall": "local t = {} while true do pcall(function() t[#t+1] = #t .. ('x'):rep(1e6) end) end",
     "calls": "local t = {} while true do t[#t + 1] = redis.call('get', 'long') .. #t end",
     "arguments": "redis.call('set', 'a', ('x'):rep(2e8) .. ('y'):rep(2e8))",
+    "xpcall": "xpcall(function() local s = 'x' while true do s = s .. s end end, tostring)",
     "json": "local s = '1' while true do s = cjson.encode({s, s}) end",
 }
 
@@ -278,3 +279,35 @@ def test_replaced_interpreters_are_freed_without_the_garbage_collector(
     finally:
         gc.enable()
     assert runtimes == 1
+
+
+MODEST = {
+    "appends": "local s, x = '', ('x'):rep(1e4) for i = 1, 300 do s = s .. x end",
+    "copies": "local s = ('x'):rep(3e6) for i = 1, 100 do local copy = s .. i end",
+    "copies beside tables": "local t, s = {}, ('x'):rep(2e6) for i = 1, 5e4 do t[i] = {} end "
+    "for i = 1, 100 do local copy = s .. i end",
+    "reads": "for i = 1, 100 do redis.call('getrange', 'lines', i, -1) end",
+    "lines in an array": "redis.call('mget', 'lines', 'none', 'lines')",
+    "short elements": "redis.call('srandmember', 'set', -250000)",
+}
+
+
+@pytest.mark.parametrize("script", MODEST.values(), ids=MODEST)
+def test_a_script_within_the_memory_limit_completes(
+    script: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, request("SET", "lines", ":1\r\n" * 250_000), "SADD set a")
+    script += " return redis.call('incr', 'done')"
+    assert server.ask(client, request("EVAL", script, 0)) == b":1\r\n"
+
+
+def test_many_short_arguments_do_not_count_as_memory_of_the_script(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2 << 20)
+    server = SimulatedServer().open()
+    command = request("EVAL", "return redis.call('incrby', 'a', #ARGV)", 0, *range(100_000))
+    assert server.ask(server.connect(), command) == b":100000\r\n"
