@@ -207,6 +207,8 @@ class Recovery:
             return
         if current is None or successor.cluster == current.cluster:
             return
+        if _continues(successor, current) and self._old_copies.check_divergence(successor):
+            return
         is_trusted = node in current.members or state.is_deserted()
         if node not in successor.members or not is_trusted:
             state.outbox.count_invalid(node, "stranger", state.now)

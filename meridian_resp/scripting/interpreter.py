@@ -19,7 +19,12 @@ import attrs
 
 from meridian_resp import REDIS_VERSION
 from meridian_resp.protocol.replies import OK
-from meridian_resp.scripting.conversions import STRING_BYTES, argument_bytes, estimate_memory, value_of
+from meridian_resp.scripting.conversions import (
+    STRING_BYTES,
+    argument_bytes,
+    estimate_memory,
+    value_of,
+)
 from meridian_resp.session.reply_limit import is_refused_in_script
 
 logger = logging.getLogger(__name__)

@@ -9,6 +9,7 @@ from cluster.metadata.commands import SetSetting
 from cluster.metadata.voters import voters_wanted
 from cluster.requests import AcceptOldCopies, Form
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
+from tests.sim.cluster_checkers import LogsMatch, OneLeaderPerTerm, OneMapPerEpoch
 from tests.sim.cluster_world import SimulatedMachine
 
 
@@ -236,6 +237,64 @@ def test_copies_that_start_one_by_one_follow_a_node_that_joined_later(count: int
         world.world.start(machine)
         world.run_until(world.is_agreed, within_s=120.0)
     assert [map_of(machine).cluster for machine in old] == [map_of(new).cluster] * count
+
+
+def accept_copies_from_long_ago(world: CalmWorld, *, is_known: bool) -> SimulatedMachine:
+    """Restores and accepts `world.machines`, which stay down. Returns the node that was asked."""
+    if is_known:
+        world.meet(asked := world.world.add(world.options))
+        world.run(10.0)
+    nodes = tuple(machine.node for machine in world.machines)
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in world.machines]
+    if not is_known:
+        world.meet(asked := world.world.add(world.options))
+    for _ in range(8):  # the copies do not reach this epoch by themselves
+        world.run(5.0)
+        restart(world, world.machines[0])
+    world.run(5.0)
+    for machine, copy in zip(world.machines, copies, strict=True):
+        world.world.crash(machine, "kept")
+        machine.disk = copy
+    world.run_until(lambda: len(asked.state.live_members()) == 1, within_s=300.0)
+    world.run(world.options.leaderless_s)
+    world.must(asked, AcceptOldCopies(nodes))
+    # The copies may use epochs and terms again.
+    world.world.one_map, world.world.logs_match = OneMapPerEpoch(), LogsMatch()
+    world.world.one_leader = OneLeaderPerTerm()
+    return asked
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_copies_that_have_served_as_a_cluster_never_follow_the_recovery(is_known: bool) -> None:
+    world = formed()
+    first, *others = world.machines
+    cluster = map_of(first).cluster
+    asked = accept_copies_from_long_ago(world, is_known=is_known)
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    world.world.crash(asked, "kept")
+    for machine in world.machines:
+        world.world.start(machine)
+    world.run_until(world.is_agreed)
+    world.world.start(asked)
+    world.run(60.0)
+    for machine in others:
+        world.world.crash(machine, "kept")
+    for _ in range(2):
+        world.run(60.0)
+        assert map_of(first).cluster == cluster
+        restart(world, first)
+    assert sum("has accepted this node as an older copy" in line for line in lines) == 4
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 5])
+def test_copies_that_start_together_follow_a_running_member(count: int) -> None:
+    world = formed(count) if count > 1 else CalmWorld(1)
+    asked = accept_copies_from_long_ago(world, is_known=True)
+    for machine in world.machines:
+        world.world.start(machine)
+    world.run(20.0)
+    assert world.is_agreed() and len(asked.state.live_members()) == count + 1
 
 
 def test_a_newer_backup_does_not_follow_an_older_one() -> None:
