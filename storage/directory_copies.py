@@ -6,10 +6,10 @@ written last, and an engine refuses tables or segments without it.
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
-from storage.errors import CorruptionError
+from storage.errors import CorruptionError, StorageError
 from storage.filenames import CURRENT, parse_name, segment_name, table_name, temporary_name
 from storage.manifest.log import ManifestLog, ManifestState
 from storage.wal.format import HEADER_BYTES
@@ -24,11 +24,25 @@ _PIECE_BYTES: Final = 1 << 20
 
 def copy_directory(store: Store, manifest: ManifestState, target: FileSystem) -> None:
     """See `Engine.copy_to`."""
-    files = store.files
     assert not target.exists(CURRENT), target.directory
     # Writing to a link that an interrupted attempt has left would change the original table.
+    _remove_files(target)
+    try:
+        _write_files(store, manifest, target)
+    except (OSError, StorageError):
+        with suppress(OSError):
+            if not target.exists(CURRENT):
+                _remove_files(target)  # they may have filled the disk
+        raise
+
+
+def _remove_files(target: FileSystem) -> None:
     for name in filter(parse_name, target.names()):
         target.unlink(name)
+
+
+def _write_files(store: Store, manifest: ManifestState, target: FileSystem) -> None:
+    files = store.files
     # A thread may just have added a flush to the manifest, while the store still has its seals.
     seals = [seal for seal in store.seals if seal.number >= log_state(manifest).first_number]
     ends = [(seal.header, seal.end_offset) for seal in seals]

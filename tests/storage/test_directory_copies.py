@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
 import trio
 from trio.abc import Clock
 
@@ -84,6 +85,21 @@ async def test_a_copy_can_be_interrupted_at_any_call(autojump_clock: Clock) -> N
                 engine.copy_to(copy)
     for copy in (*interrupted, files):
         assert await read(copy) == expected
+
+
+@pytest.mark.parametrize("failing", ["segment", "MANIFEST"])
+async def test_a_failed_copy_frees_its_space(failing: str, autojump_clock: Clock) -> None:
+    async with running(files := CrashableFileSystem()) as engine:
+        expected = await fill(engine)
+        copy = CrashableFileSystem()
+        copy.create("notes").close()
+        copy.on_call = FailWhile(
+            errno.ENOSPC, lambda operation, name: operation == "sync" and failing in name
+        )
+        with pytest.raises(OSError, match="No space left"):
+            engine.copy_to(copy)
+        assert copy.names() == ["notes"]
+    assert await read(files) == expected
 
 
 async def test_a_real_copy_shares_tables_and_outlives_them(tmp_path: Path) -> None:
