@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 import json
 import os
 import re
@@ -19,6 +20,7 @@ import msgspec
 import pytest
 import redis
 
+from meridian_resp.routing.routing import CLUSTER_DOWN
 from storage.errors import CorruptionError
 from storage.keys import element_key, metadata_key, slot_of
 from storage.records import Record, encode_record, encode_string, encode_tombstone
@@ -271,6 +273,22 @@ def test_a_busy_server_is_asked_for_several_blocks_at_once(
     assert all(line.data["event"] == "progress" for line in fetching.run())
     assert len(sent) in rounds and max(sent) <= 16
     assert sum([part.counts.keys[0] for part in fetching._parts]) == 30
+
+
+def test_a_backup_names_the_option_that_blocks_all_slots(
+    source: redis.Redis, tmp_path: Path
+) -> None:
+    class Down(Connection):
+        def pipeline(self, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
+            yield ErrorReply(CLUSTER_DOWN)
+
+    pace, address = (
+        Pace(clock=itertools.count().__next__, sleep=lambda _: None),
+        Address(port=port_of(source)),
+    )
+    fetching = Fetching(lambda: Down(address, timeout_s=60), str(tmp_path), pace, 0, ((0, 9),))
+    with pytest.raises(Failure, match="set cluster-require-full-coverage to no"):
+        list(fetching.run())
 
 
 def test_a_server_with_a_full_disk_is_backed_up(target: redis.Redis, tmp_path: Path) -> None:

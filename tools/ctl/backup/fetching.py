@@ -135,7 +135,12 @@ class Fetching:
                 attempts += 1
                 if attempts >= _ATTEMPTS_MIN and self._pace.clock() > deadline:
                     text = f"slot {slot} cannot be read: {error}"
-                    if str(error).startswith(("CLUSTERDOWN", "NOQUORUM")):
+                    if str(error) == "CLUSTERDOWN The cluster is down":
+                        text += (
+                            ". If slots are unassigned, set cluster-require-full-coverage to no"
+                            " on all nodes, and pass --skip-unserved"
+                        )
+                    elif str(error).startswith(("CLUSTERDOWN", "NOQUORUM")):
                         text += ". To save the other slots, run it again with --skip-unserved"
                     raise Failure(text) from error
                 self._pace.sleep(self._pace.interval_s)
