@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _PREFIX: Final = "safety-copy-"
-_ADVICE: Final = 'Remove it when no key is missing; see "Safety copies" in docs/cluster.md'
+_ADVICE: Final = 'Before you remove it, read "Safety copies" in docs/cluster.md'
 
 
 def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Engine) -> None:

@@ -314,7 +314,7 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 {},
             )
             yield Line(
-                "Keep a second copy of each directory until the cluster is healthy. A node deletes"
+                "Keep a second copy of each directory until the keys are checked. A node deletes"
                 " partitions that have moved away since. Unless it runs an older build, it first"
                 " saves its keys in a subdirectory safety-copy-N, which you must remove later.",
                 {},
