@@ -314,6 +314,11 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 {},
             )
             yield Line(
+                "If this cluster was restored before, never accept a copy from the time that the"
+                " restore has undone. Its values would replace acknowledged writes unnoticed.",
+                {},
+            )
+            yield Line(
                 "Keep a second copy of each directory until the keys are checked. A node deletes"
                 " partitions that have moved away since. Unless it runs an older build, it first"
                 " saves its keys in a subdirectory safety-copy-N, which you must remove later.",
