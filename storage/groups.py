@@ -76,9 +76,13 @@ class Groups:
         The same record drops the `replaced` groups, so their data always belongs to a group.
 
         Raises:
-            StorageError: nothing was written, and no group was created or dropped.
+            StorageError: no group was created or dropped.
         """
         assert not states.keys() & self.logs.keys() - {log.group for log in replaced}
+        if any(log.group in states and log.offset == self.appended_offset for log in replaced):
+            # Nothing was appended since a snapshot. The new group needs another offset, or
+            # `Snapshots.checkpoint` would take the snapshot's state in the manifest for its own.
+            self.mark()
         logs, end_offset = self._append_created(states, [*map(_encode_dropped, replaced)])
         for log in replaced:
             self._store.group_logs.remove(log, end_offset)

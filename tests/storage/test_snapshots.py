@@ -494,3 +494,19 @@ async def test_a_copy_is_removed_without_room_to_merge_level_0(
         else:
             await engine.snapshots.install({2: PartitionSnapshot(state, ())})
         assert not live(engine, 2) and live(engine, 1) | live(engine, 3) == others
+
+
+async def test_a_group_that_replaces_a_fresh_snapshot_sends_its_own_state_and_records(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """A removed node forms a cluster, whose partition has the same number and slots."""
+    rng = Random(0)
+    async with running(CrashableFileSystem()) as source, running(CrashableFileSystem()) as target:
+        await write(source, rng, [2], 10, term=2)
+        await install(target, *await make(source))
+        target.groups.create({2: GroupState("second", SLOTS[2])}, [target.groups.logs[2]])
+        await write(target, rng, [2], 3)
+        snapshot, contents = await make(target)
+        assert snapshot.state == target.groups.logs[2].state()
+        await install(source, snapshot, contents)
+        assert live(source, 2) == live(target, 2)
