@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 from msgspec.structs import replace
 
@@ -237,6 +238,48 @@ def test_one_old_copy_of_two_voters_does_not_wait_for_a_remote_copy() -> None:
     script.start("B")
     script.write(b"3", key=b"other")
     assert script.read(max(maps.newest.partitions[1].slots), b"k") == b"2"
+
+
+@pytest.mark.parametrize("voters", ["BD", "D"], ids=["with older records", "without a copy"])
+def test_a_leader_keeps_split_off_slots_until_their_voters_have_its_records(voters: str) -> None:
+    """Only A has the last write. It has missed the split, and gets no remainder."""
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["ABC"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1", need=3)
+    assert script.is_healed()
+    backups = {}
+    for name in "BCD":
+        script.stores[name].write_committed()
+        backups[name] = script.back_up(name)
+        script.start(name)
+    assert script.is_healed()
+    script.write(b"2", need=3)
+    assert script.is_healed()
+    script.stores["A"].write_committed()
+    script.stop("A")
+    maps.split(1)
+    assert script.run_ticks(until=lambda: not maps.newest.splitting())
+    for number, names in (1, "ABD"), (2, voters):
+        maps.move(number, names)
+        maps.do_duties({})
+        assert script.run_ticks(until=lambda: not maps.newest.has_moves)
+    for name in backups:
+        script.stop(name)
+        assert maps.apply(AcceptOldCopy(name))
+    script.disks.update(backups)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.has_old_copies = True
+    for name in "ABCD":
+        script.disks[name].epoch = maps.newest.epoch
+        script.start(name)
+    script.trim("A", "")
+    calm = script.mixture
+    script.mixture = attrs.evolve(calm, background=0.0)  # the snapshots wait for their turn
+    script.run_ticks()
+    assert script.group("A").leader == "A"
+    script.mixture = calm
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2) == [{b"k": b"2"}] * len(voters)
 
 
 def test_partitions_that_wait_for_each_other_are_shown_with_advice() -> None:
