@@ -20,10 +20,12 @@ _LINE_END: Final = b"\r\n"
 #: Finds elements other than bulk strings, integers and arrays, and strings that look like them.
 _OTHER_TYPES: Final = re.compile(rb"\n[-+,#_%~(=|>]")
 _EXACT_MAX: Final = 10**17
-#: Upper bounds for the memory of Lua 5.1, whose tables double when they grow: a string without its
-#: content, with its places in an array and in the string table; a small table; an entry of a map.
+# These are upper bounds for the memory in Lua 5.1, whose tables double when they grow.
+#: A string without its content, including its slots in an array and in the string table.
 STRING_BYTES: Final = 90
-_TABLE_BYTES: Final = 170
+#: A table with one field, which may be a string.
+_TABLE_BYTES: Final = 200
+#: An entry of a map or set.
 _ENTRY_BYTES: Final = 120
 
 
@@ -66,6 +68,8 @@ def estimate_memory(reply: bytes, available: int) -> int:
         size += STRING_BYTES if kind in b"$:_" else _TABLE_BYTES
         if kind in b"$=" and line != b"-1":
             at += int(line) + 2
+        if kind in b"=":
+            size += _TABLE_BYTES
         elif kind in b"%~":
             size += _TABLE_BYTES + _ENTRY_BYTES * int(line)
     return size

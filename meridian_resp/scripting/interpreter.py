@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 #: Log messages of scripts.
 scripts = logging.getLogger("meridian.scripts")
 
-#: Maximum memory of a script, including garbage, which can be half of it.
+#: Maximum memory of a script, including garbage.
 MEMORY_BYTES_MAX: Final = 256 << 20
 #: Reserved for values that Python passes to Lua, and for the growth of Lua's string table.
 _RESERVE_BYTES: Final = 64 << 20

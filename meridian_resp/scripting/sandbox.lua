@@ -290,8 +290,15 @@ globals.getmetatable = getmetatable
 
 -- Only `count`, `collect` and `step`: the others would stay in force for all scripts.
 function globals.collectgarbage(option, argument)
-  if option == nil or option == 'collect' or option == 'count' or option == 'step' then
+  if option == 'count' then
     return collectgarbage(option, argument)
+  elseif option == nil or option == 'collect' or option == 'step' then
+    collectgarbage('count', argument) -- refuses a bad argument before the setting is changed
+    on_hook('count')
+    collectgarbage('setstepmul', 200) -- Lua's default, or each step would be a whole cycle
+    local result = collectgarbage(option, argument)
+    collectgarbage('setstepmul', 0)
+    return result
   end
   error("collectgarbage('" .. tostring(option) .. "') is not available to scripts", 2)
 end

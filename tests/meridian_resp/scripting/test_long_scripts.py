@@ -311,3 +311,14 @@ def test_many_short_arguments_do_not_count_as_memory_of_the_script(
     server = SimulatedServer().open()
     command = request("EVAL", "return redis.call('incrby', 'a', #ARGV)", 0, *range(100_000))
     assert server.ask(server.connect(), command) == b":100000\r\n"
+
+
+def test_a_step_of_the_collector_is_not_a_whole_cycle() -> None:
+    server = SimulatedServer().open()
+    script = "collectgarbage() return tostring(collectgarbage('step'))"
+    assert server.ask(server.connect(), request("EVAL", script, 0)) == b"$5\r\nfalse\r\n"
+
+
+def test_a_script_can_be_killed_between_two_collections() -> None:
+    reply, _ = BusyServer().evaluate("for i = 1, 20 do collectgarbage() end", "SCRIPT KILL")
+    assert reply.startswith(KILLED)
