@@ -17,9 +17,10 @@ An old copy also has an old map. So a restarted node asks the other members befo
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
 
-Accepted copies can have a majority of their own, and serve before they hear of the recovery that
-accepted them. Their logs then reuse its terms and indexes for other writes, so they must never
-follow it. Epochs do not show this, because they are reused too. The journal records it.
+Accepted copies can have a majority of their own, and serve before they receive the map of the
+recovered cluster. Their logs then reuse its terms and indexes for other writes, so they must not
+follow it. A node detects this only if it is still serving when that map arrives. It then saves the
+id of the recovered cluster in its journal.
 """
 
 from __future__ import annotations
@@ -47,10 +48,9 @@ _OLD_COPY = (
     "data directory"
 )
 _DIVERGED = (
-    "Cluster {cluster} has accepted this node as an older copy, but the node has continued in its "
-    "former cluster. Both may take writes, so they stay separate. To join that cluster, save the "
-    "keys that were written here. Then stop the nodes of this one, restore their directories "
-    "again, and start them one by one"
+    "Cluster {recovered} has accepted this node as an older copy, but this node has continued in "
+    "cluster {own}. The two clusters may have different writes, so they stay separate. Back up "
+    'the keys of both, then see "Older copies of a data directory" in docs/cluster.md'
 )
 _DIVERGED_MAX = 64
 _NONCE_BYTES = 8
@@ -112,19 +112,21 @@ class OldCopies:
         """
         state = self._state
         assert state.map is not None
+        own, accepted = state.map.members[state.own_id], successor.members.get(state.own_id)
+        if accepted is None:
+            return False  # a node that was declared lost must leave
         clusters = (successor.cluster, *(one.cluster for one in successor.continues))
         lineage = [id_to_bytes(cluster) for cluster in clusters]
         if set(lineage).isdisjoint(self._diverged):
-            own, accepted = state.map.members[state.own_id], successor.members.get(state.own_id)
             has_resumed = own.start == state.generation.nonce and not state.is_deserted()
-            if not (has_resumed and accepted and accepted.set_backs > own.set_backs):
+            if not (has_resumed and accepted.set_backs > own.set_backs):
                 return False
-            if len(self._diverged) < _DIVERGED_MAX:
-                self._diverged.append(lineage[0])
-                state.outbox.saves.add((Record(RecordKind.DIVERGED, lineage[0]),))
+            self._diverged = [*self._diverged, lineage[0]][-_DIVERGED_MAX:]
+            state.outbox.saves.add((Record(RecordKind.DIVERGED, lineage[0]),))
         if not self._is_divergence_logged:
             self._is_divergence_logged = True
-            state.outbox.log(logging.ERROR, _DIVERGED.format(cluster=successor.cluster))
+            text = _DIVERGED.format(recovered=successor.cluster, own=state.map.cluster)
+            state.outbox.log(logging.ERROR, text)
         return True
 
     def map_changed(self, newer: ClusterMap) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.identity import NodeId
-from cluster.metadata.commands import SetSetting
+from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
 from cluster.requests import AcceptOldCopies, Form
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
@@ -264,20 +264,25 @@ def accept_copies_from_long_ago(world: CalmWorld, *, is_known: bool) -> Simulate
     return asked
 
 
-@pytest.mark.parametrize("is_known", [False, True])
-def test_copies_that_have_served_as_a_cluster_never_follow_the_recovery(is_known: bool) -> None:
-    world = formed()
-    first, *others = world.machines
-    cluster = map_of(first).cluster
-    asked = accept_copies_from_long_ago(world, is_known=is_known)
-    lines: list[str] = []
-    world.network.print_line = lines.append
+def serve_without(world: CalmWorld, asked: SimulatedMachine) -> None:
+    """Lets the copies elect a leader before the asked node returns."""
     world.world.crash(asked, "kept")
     for machine in world.machines:
         world.world.start(machine)
     world.run_until(world.is_agreed)
     world.world.start(asked)
     world.run(60.0)
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_copies_that_have_served_as_a_cluster_do_not_follow_the_recovery(is_known: bool) -> None:
+    world = formed()
+    first, *others = world.machines
+    cluster = map_of(first).cluster
+    asked = accept_copies_from_long_ago(world, is_known=is_known)
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    serve_without(world, asked)
     for machine in others:
         world.world.crash(machine, "kept")
     for _ in range(2):
@@ -285,6 +290,15 @@ def test_copies_that_have_served_as_a_cluster_never_follow_the_recovery(is_known
         assert map_of(first).cluster == cluster
         restart(world, first)
     assert sum("has accepted this node as an older copy" in line for line in lines) == 4
+
+
+def test_copies_that_have_served_as_a_cluster_leave_when_they_are_declared_lost() -> None:
+    world = formed()
+    nodes = tuple(machine.node for machine in world.machines)
+    asked = accept_copies_from_long_ago(world, is_known=True)
+    serve_without(world, asked)
+    world.must(asked, AcceptLoss(nodes, map_of(asked).epoch))
+    world.run_until(lambda: all(one.node not in nodes for one in world.machines), within_s=600.0)
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
