@@ -16,22 +16,16 @@ An old copy also has an old map. So a restarted node asks the other members befo
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
-
-Accepted copies can have a majority of their own, and serve before they receive the map of the
-recovered cluster. Their logs then reuse its terms and indexes for other writes, so they must not
-follow it. A node detects this only if it is still serving when that map arrives. It then saves the
-id of the recovered cluster in its journal.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from cluster.control_state import ControlState
-from cluster.identity import Endpoint, NodeId, id_to_bytes
+from cluster.identity import Endpoint, NodeId
 from cluster.journal.records import Record, RecordKind
 from cluster.membership.events import EpochSeen
 from cluster.metadata.commands import AcceptOldCopy
@@ -47,12 +41,6 @@ _OLD_COPY = (
     "recover --accept-loss {node}` removes the node, which may then join again with an empty "
     "data directory"
 )
-_DIVERGED = (
-    "Cluster {recovered} has accepted this node as an older copy, but this node has continued in "
-    "cluster {own}. The two clusters may have different writes, so they stay separate. Back up "
-    'the keys of both, then see "Older copies of a data directory" in docs/cluster.md'
-)
-_DIVERGED_MAX = 64
 _NONCE_BYTES = 8
 #: Timeouts count timer steps of this length, so they do not expire while the process is paused.
 _STEP_S = 0.25
@@ -62,9 +50,6 @@ class OldCopies:
     def __init__(self, state: ControlState, records: Sequence[Record]) -> None:
         self._state = state
         self._earlier = [_nonce(record) for record in records if record.kind is RecordKind.STARTED]
-        #: The packed ids of the recovered clusters that this node must not follow.
-        self._diverged = [one.payload for one in records if one.kind is RecordKind.DIVERGED]
-        self._is_divergence_logged = False
         self._token = new_request_id(state.rng)
         #: Last log index of each member whose map is not newer.
         self._answered: dict[NodeId, int] = {}
@@ -75,11 +60,8 @@ class OldCopies:
         self._remaining_s = state.options.confirm_s
 
     def records(self) -> list[Record]:
-        nonces = [nonce.to_bytes(_NONCE_BYTES, "big") for nonce in self._earlier]
-        return [
-            *(Record(RecordKind.STARTED, nonce) for nonce in nonces),
-            *(Record(RecordKind.DIVERGED, cluster) for cluster in self._diverged),
-        ]
+        kind = RecordKind.STARTED
+        return [Record(kind, nonce.to_bytes(_NONCE_BYTES, "big")) for nonce in self._earlier]
 
     @property
     def may_vote(self) -> bool:
@@ -104,30 +86,6 @@ class OldCopies:
             state.outbox.refuse(request_id, text)
         else:
             state.propose(request_id, command)
-
-    def check_divergence(self, successor: ClusterMap) -> bool:
-        """Returns whether this node must stay out of a cluster that was recovered from its own.
-
-        The result is durable, and also holds for later recoveries of that cluster.
-        """
-        state = self._state
-        assert state.map is not None
-        own, accepted = state.map.members[state.own_id], successor.members.get(state.own_id)
-        if accepted is None:
-            return False  # a node that was declared lost must leave
-        clusters = (successor.cluster, *(one.cluster for one in successor.continues))
-        lineage = [id_to_bytes(cluster) for cluster in clusters]
-        if set(lineage).isdisjoint(self._diverged):
-            has_resumed = own.start == state.generation.nonce and not state.is_deserted()
-            if not (has_resumed and accepted.set_backs > own.set_backs):
-                return False
-            self._diverged = [*self._diverged, lineage[0]][-_DIVERGED_MAX:]
-            state.outbox.saves.add((Record(RecordKind.DIVERGED, lineage[0]),))
-        if not self._is_divergence_logged:
-            self._is_divergence_logged = True
-            text = _DIVERGED.format(recovered=successor.cluster, own=state.map.cluster)
-            state.outbox.log(logging.ERROR, text)
-        return True
 
     def map_changed(self, newer: ClusterMap) -> None:
         state = self._state

@@ -40,6 +40,7 @@ from cluster.metadata.loss import describe_loss, partitions_at_risk
 from cluster.metadata.member_changes import accept_old_copy
 from cluster.metadata.partition_changes import report_voters
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
+from cluster.metadata.start_history import has_diverged
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.unreported_moves import (
     describe_unreported_moves,
@@ -94,6 +95,7 @@ class Recovery:
         self._token = 0
         #: A confirmed map of another cluster that lacks this node, and the node that confirmed it.
         self._excluding: tuple[ClusterMap, NodeId] | None = None
+        self._refused: ClusterId | None = None
         self._search_at = state.now + _SEARCH_S
 
     def deadline(self) -> float | None:
@@ -207,7 +209,7 @@ class Recovery:
             return
         if current is None or successor.cluster == current.cluster:
             return
-        if _continues(successor, current) and self._old_copies.check_divergence(successor):
+        if self._refuse_if_diverged(current, successor):
             return
         is_trusted = node in current.members or state.is_deserted()
         if node not in successor.members or not is_trusted:
@@ -420,9 +422,28 @@ class Recovery:
         group = initial_group(cluster, (state.own_id,), successor)
         self._switch_to(successor, group, Answered(request_id, done))
 
+    def _refuse_if_diverged(self, current: ClusterMap, successor: ClusterMap) -> bool:
+        """Returns whether this node's logs may contradict those of the cluster that lists it."""
+        state = self._state
+        if state.own_id not in successor.members or not _continues(successor, current):
+            return False
+        # The only voter of a cluster records its start before any other node can answer.
+        if not has_diverged(current, successor, ignored=state.generation.nonce):
+            return False
+        if self._refused != successor.cluster:
+            self._refused = successor.cluster
+            state.outbox.log(
+                logging.ERROR,
+                f"Cluster {successor.cluster} was recovered from cluster {current.cluster}, but "
+                "lacks a part of its history. This node does not follow it, because the two "
+                'may have different writes. Back up the keys of both, then see "Older copies of a '
+                'data directory" in docs/cluster.md',
+            )
+        return True
+
     def _follow(self, successor: ClusterMap, sender: NodeId) -> None:
         state, current = self._state, self._state.map
-        if current is None:
+        if current is None or self._refuse_if_diverged(current, successor):
             return
         epoch = {each.cluster: each.epoch for each in successor.continues}.get(current.cluster)
         if state.own_id not in successor.members:

@@ -27,7 +27,6 @@ class RecordKind(enum.IntEnum):
     DETACHED = 12
     STARTED = 15
     GROUPS = 16
-    DIVERGED = 17
 
 
 @frozen

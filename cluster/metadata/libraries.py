@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cluster.encoding import encode
 from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.rejection import require
-from cluster.metadata.values import ClusterMap
+from cluster.metadata.values import STARTS_PREFIX, ClusterMap
 
 #: Limit for the code of all libraries. Nodes save and send the map as a whole.
 CODE_BYTES_MAX = 1 << 20
@@ -40,8 +40,9 @@ def libraries_of(current: ClusterMap) -> dict[str, bytes]:
 
 
 def settings_of(current: ClusterMap) -> dict[str, str]:
-    """Returns the settings without the libraries."""
-    return {name: text for name, text in current.settings.items() if not name.startswith(_PREFIX)}
+    """Returns the settings without the libraries and the earlier starts of members."""
+    hidden = (_PREFIX, STARTS_PREFIX)
+    return {name: text for name, text in current.settings.items() if not name.startswith(hidden)}
 
 
 def command_for(before: Mapping[str, bytes], after: Mapping[str, bytes]) -> ChangeLibraries:
@@ -59,7 +60,8 @@ def change_libraries(current: ClusterMap, command: ChangeLibraries) -> ClusterMa
     after = {**before, **command.changes}
     require(sum(map(len, after.values())) <= CODE_BYTES_MAX, "the libraries are too large")
     entries = {_PREFIX + name: code.decode("latin-1") for name, code in after.items() if code}
-    return replace(current, settings=settings_of(current) | entries)
+    others = {n: text for n, text in current.settings.items() if not n.startswith(_PREFIX)}
+    return replace(current, settings=others | entries)
 
 
 def _digest(libraries: Mapping[str, bytes]) -> bytes:

@@ -25,6 +25,7 @@ from cluster.metadata.commands import (
 )
 from cluster.metadata.partition_changes import with_partitions, with_target
 from cluster.metadata.rejection import known_member, require, taking_member
+from cluster.metadata.start_history import with_ended_start, without_starts
 from cluster.metadata.values import (
     COUNTER_MAX,
     ClusterMap,
@@ -41,6 +42,9 @@ _OLD_VOTERS_PROTOCOL = 10
 
 def with_member(current: ClusterMap, member: MapMember) -> ClusterMap:
     """Adds or replaces a member."""
+    former = current.members.get(member.node, member)
+    if former.start != member.start:
+        current = with_ended_start(current, former)
     return replace(current, members={**current.members, member.node: member})
 
 
@@ -53,7 +57,7 @@ def without_members(current: ClusterMap, nodes: Collection[NodeId]) -> ClusterMa
     }
     require(bool(members), "no member would be left")
     return replace(
-        current,
+        without_starts(current, nodes),
         members=members,
         removed=(*current.removed, *sorted(nodes)),
         wanted_owners={n: slots for n, slots in current.wanted_owners.items() if n in members},

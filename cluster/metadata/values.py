@@ -44,6 +44,8 @@ COPIES_PREFIX = "copies "
 #: With the name of a datacenter: the slots whose switchover to it was taken back, until their
 #: groups have reported their voters again.
 TAKEN_BACK_PREFIX = "taken back "
+#: Followed by the id of a member; see start_history.py.
+STARTS_PREFIX = "starts "
 #: The slots that the running failover may empty.
 MAY_EMPTY = "may empty"
 #: The first protocol version with these two settings.

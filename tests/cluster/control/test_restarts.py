@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.identity import NodeId
+from cluster.metadata import libraries, start_history
 from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
 from cluster.requests import AcceptOldCopies, Form
@@ -258,18 +259,22 @@ def accept_copies_from_long_ago(world: CalmWorld, *, is_known: bool) -> Simulate
     world.run_until(lambda: len(asked.state.live_members()) == 1, within_s=300.0)
     world.run(world.options.leaderless_s)
     world.must(asked, AcceptOldCopies(nodes))
+    world.must(asked, libraries.command_for({}, {"a": b"code"}))  # rewrites the settings
     # The copies may use epochs and terms again.
     world.world.one_map, world.world.logs_match = OneMapPerEpoch(), LogsMatch()
     world.world.one_leader = OneLeaderPerTerm()
     return asked
 
 
-def serve_without(world: CalmWorld, asked: SimulatedMachine) -> None:
-    """Lets the copies elect a leader before the asked node returns."""
+def serve_without(world: CalmWorld, asked: SimulatedMachine, *, stopped: int = 0) -> None:
+    """Lets the copies elect a leader, and stops some of them, before the asked node returns."""
     world.world.crash(asked, "kept")
     for machine in world.machines:
         world.world.start(machine)
     world.run_until(world.is_agreed)
+    for machine in world.machines[:stopped]:
+        world.world.crash(machine, "kept")
+    world.run(60.0)
     world.world.start(asked)
     world.run(60.0)
 
@@ -289,7 +294,31 @@ def test_copies_that_have_served_as_a_cluster_do_not_follow_the_recovery(is_know
         world.run(60.0)
         assert map_of(first).cluster == cluster
         restart(world, first)
-    assert sum("has accepted this node as an older copy" in line for line in lines) == 4
+    assert sum("lacks a part of its history" in line for line in lines) == 4
+
+
+@pytest.mark.parametrize("stopped", [1, 2, 3])
+def test_copies_that_have_served_and_stopped_do_not_follow_the_recovery(stopped: int) -> None:
+    world = formed()
+    cluster = map_of(world.machines[0]).cluster
+    asked = accept_copies_from_long_ago(world, is_known=True)
+    serve_without(world, asked, stopped=stopped)
+    for machine in world.machines[:stopped]:
+        world.world.start(machine)
+        world.run(30.0)
+    assert {map_of(machine).cluster for machine in world.machines} == {cluster}
+
+
+def test_a_copy_that_is_older_than_the_recorded_starts_follows(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(start_history, "STARTS_MAX", 2)
+    world = formed()
+    asked = accept_copies_from_long_ago(world, is_known=True)
+    assert max(len(text.split()) for text in map_of(asked).settings.values()) == 2
+    for machine in world.machines:
+        world.world.start(machine)
+        world.run_until(world.is_agreed)
 
 
 def test_copies_that_have_served_as_a_cluster_leave_when_they_are_declared_lost() -> None:
@@ -299,6 +328,7 @@ def test_copies_that_have_served_as_a_cluster_leave_when_they_are_declared_lost(
     serve_without(world, asked)
     world.must(asked, AcceptLoss(nodes, map_of(asked).epoch))
     world.run_until(lambda: all(one.node not in nodes for one in world.machines), within_s=600.0)
+    assert not any(node in name for node in nodes for name in map_of(asked).settings)
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
