@@ -231,7 +231,8 @@ def client_line(session: Session, now_s: float, *, running: list[bytes] | None =
     waiting = session.backlog[session.backlog_at :]
     current = running or (waiting.pop(0) if session.is_waiting else [])
     argument_bytes = sum(map(len, current))
-    input_bytes = session.parser.buffered + sum(map(_request_bytes, waiting))
+    input_bytes = session.parser.buffered + len(session.unparsed)
+    input_bytes += sum(map(_request_bytes, waiting))
     if running:
         input_bytes += _request_bytes(running)
     output_bytes = session.replies.size

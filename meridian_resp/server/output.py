@@ -2,6 +2,10 @@
 
 `Output` also tracks which sessions have replies to send in this tick, and which ones must be
 closed at its end, so the parts that reply to clients do not depend on the reactor.
+
+**Reading ahead.** The commands of a client wait while it has too many unsent replies. But many
+clients read no reply until they have sent their whole pipeline. To avoid a deadlock, the reactor
+still reads their input, and keeps it in `Session.unparsed`.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from meridian_resp.server.io import PEER_CLOSED, READABLE, WRITABLE, Io
 from meridian_resp.session.replies import PendingReply
 from meridian_resp.session.session import Session
 
-#: Amount of unsent output above the soft limit at which reading from a client stops.
+#: Amount of unsent output above the soft limit at which the commands of a client wait.
 READING_STOPS_BYTES: Final = 1 << 20
 _UNLIMITED: Final = BufferLimit(0, 0, 0)
 #: Maximum size of a send: copying megabytes to a socket buffer would delay all other clients. The
@@ -223,14 +227,24 @@ class Output:
         wants_read = not is_held and self.may_read(session)
         if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
             session.is_writing, session.is_reading = wants_write, False
+            session.is_reading_ahead = False
             self.watch_for_close(session, is_wanted=True)
             return
-        if wants_write == session.is_writing and wants_read == session.is_reading:
+        if wants_read and session.unparsed:
+            wants_write = True  # gives the session a turn even if its socket has no input
+        is_ahead = wants_write and not wants_read and self._must_read_ahead(session)
+        is_same = wants_write == session.is_writing and wants_read == session.is_reading
+        if is_same and is_ahead == session.is_reading_ahead:
             return
+        session.is_reading_ahead = is_ahead
         session.is_writing, session.is_reading = wants_write, wants_read
         if session.fd >= 0:
-            events = (READABLE if wants_read else 0) | (WRITABLE if wants_write else 0)
+            events = (READABLE if wants_read or is_ahead else 0) | (WRITABLE if wants_write else 0)
             self._io.modify(session.fd, events)
+
+    def _must_read_ahead(self, session: Session) -> bool:
+        is_allowed = session.may_read_ahead and session.parser.authenticated
+        return is_allowed and not (session.is_closing or self.may_read(session))
 
     def watch_for_close(self, session: Session, *, is_wanted: bool) -> None:
         """Sets whether to report that a blocked client has closed its connection."""

@@ -236,7 +236,7 @@ class Reactor:
                 session.last_active_s = self._turns.started_s
                 self._output.send_waiting(session)
                 self._turns.queue_to_run(session)
-                if event == WRITABLE:
+                if event == WRITABLE and not session.unparsed:
                     continue
             if session.backlog or session.is_closing or not (session.is_reading or event & HANGUP):
                 is_paused = session.is_waiting and self._keyspace.state.is_paused
@@ -247,6 +247,11 @@ class Reactor:
                     self._output.watch_for_close(session, is_wanted=False)
                     if session.is_blocked:
                         self._turns.end_of_stream(session)
+                elif session.is_reading_ahead and not event & WRITABLE:
+                    self._read_ahead(session)
+                continue
+            if session.unparsed:
+                self._take_unparsed(session)
                 continue
             try:
                 data = session.connection.recv(session.read_bytes)
@@ -287,6 +292,29 @@ class Reactor:
             return data + session.connection.recv(most - len(data))
         except OSError:
             return data  # no more data, or an error that will be reported again
+
+    def _read_ahead(self, session: Session) -> None:
+        """Buffers the input of a client that does not read its replies; see output.py."""
+        try:
+            data = session.connection.recv(self._settings.turn_bytes_max)
+        except BlockingIOError:
+            return
+        except OSError as failure:
+            self._output.close_later(session, f"read failed: {failure.strerror}")
+            return
+        session.unparsed += data
+        session.last_active_s = self._turns.started_s
+        size = len(session.unparsed) + session.parser.buffered
+        if not data or size >= self._settings.client_query_buffer_limit_bytes:
+            session.may_read_ahead = False
+            self._output.update_interest(session)
+
+    def _take_unparsed(self, session: Session) -> None:
+        data = bytes(session.unparsed[: self._settings.turn_bytes_max])
+        del session.unparsed[: len(data)]
+        self.received.append((session, data))
+        session.may_read_ahead = True
+        self._output.update_interest(session)
 
     # --- the end of a tick ---
 

@@ -209,6 +209,7 @@ class Turns:
         if session.is_busy or session.is_closing or not session.backlog:
             return
         if not self._output.may_read(session):
+            self._output.update_interest(session)
             return  # queued again when its replies have been sent
         backlog, at = session.take_backlog()
         session.is_waiting = False

@@ -171,6 +171,7 @@ class Session:
         "is_plain",
         "is_queued_to_run",
         "is_reading",
+        "is_reading_ahead",
         "is_readonly",
         "is_replica",
         "is_stopped",
@@ -184,6 +185,7 @@ class Session:
         "library_version",
         "loads",
         "local_address",
+        "may_read_ahead",
         "must_finish",
         "name",
         "needs",
@@ -205,6 +207,7 @@ class Session:
         "shard_channels",
         "soft_limit_since_s",
         "tracking",
+        "unparsed",
         "user",
         "watch_dirty",
         "watch_requests",
@@ -295,6 +298,11 @@ class Session:
         self.read_bytes = SMALL_READ_BYTES
         self.is_queued_to_run = False
         self.is_reading = True
+        #: Input that was read ahead (server/output.py). It precedes the input in the socket.
+        self.unparsed = bytearray()
+        self.is_reading_ahead = False
+        #: False if `unparsed` is full, or reaches to the end of the stream.
+        self.may_read_ahead = True
         #: A protocol error, to be returned after the replies of the commands before it.
         self.input_failure: ProtocolError | None = None
         #: A command of this client takes several ticks, so later ones must wait.

@@ -68,6 +68,17 @@ async def test_a_client_with_many_pending_requests_is_not_read(
     assert await client.replies(500) == list(range(1, 501))
 
 
+async def test_a_client_may_send_a_long_pipeline_before_it_reads(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client, value = servers.connect(1), "v" * 100_000
+    client.socket.connection.buffer_bytes = 1 << 18
+    client.send(*[f"GETSET {B} {value}"] * 80)
+    await trio.sleep(1)
+    assert len(client.socket.connection.waiting) == 0
+    assert await client.replies(80) == [None] + [value] * 79
+
+
 async def test_keys_in_several_slots(servers: JoinedServers, autojump_clock: Clock) -> None:
     client = servers.connect(1)
     replies = await client.pipeline(

@@ -48,7 +48,7 @@ def test_what_the_kernel_does_not_take_follows_in_order() -> None:
     assert server.io.interest(client) == READABLE
 
 
-def test_reading_stops_at_unsent_output_and_resumes() -> None:
+def test_commands_stop_at_unsent_output_and_resume() -> None:
     server, client = with_big_value()
     client.send(line("GET big") * 50)
     server.step()
@@ -56,7 +56,6 @@ def test_reading_stops_at_unsent_output_and_resumes() -> None:
     stopped_at = session.command_count
     assert stopped_at < 25
     assert session.replies.size < READING_STOPS_BYTES + 11 * BIG
-    assert not server.io.interest(client) & READABLE
     client.send(line("PING"))
     server.step()
     assert session.command_count == stopped_at
@@ -64,6 +63,63 @@ def test_reading_stops_at_unsent_output_and_resumes() -> None:
     assert received == b"$%d\r\n%b\r\n" % (BIG, b"v" * BIG) * 50 + b"+PONG\r\n"
     assert session.command_count == 51
     assert server.io.interest(client) == READABLE
+
+
+def send_echoes(client: MemoryClient, count: int) -> bytes:
+    """Sends requests of 10 KB; returns the expected replies."""
+    texts = [b"%05d" % number * 2000 for number in range(count)]
+    client.send(b"".join([request("ECHO", text) for text in texts]))
+    return b"".join([b"$10000\r\n%b\r\n" % text for text in texts])
+
+
+def test_a_client_may_send_a_long_pipeline_before_it_reads() -> None:
+    server, client = with_big_value()
+    for _ in range(2):
+        expected = send_echoes(client, 400)
+        server.step()
+        assert len(client.connection.waiting) == 0
+        assert server.session(client).replies.size < READING_STOPS_BYTES + BIG
+        assert drain(server, client) == expected
+        assert server.io.interest(client) == READABLE
+
+
+def test_reading_ahead_stops_at_the_limit_of_the_query_buffer() -> None:
+    server, client = with_big_value(client_query_buffer_limit_bytes=1 << 20)
+    for _ in range(2):
+        expected = send_echoes(client, 400)
+        server.step()
+        assert 1_500_000 < len(client.connection.waiting) < 2_000_000
+        assert server.io.interest(client) == WRITABLE
+        assert drain(server, client) == expected
+
+
+def test_input_that_was_read_ahead_runs_before_the_end_of_the_stream() -> None:
+    server, client = with_big_value()
+    send_echoes(client, 400)
+    client.send(line("SET last 1"))
+    client.end()
+    server.step()
+    assert server.io.interest(client) == WRITABLE
+    drain(server, client)
+    assert client.is_closed
+    assert server.ask(server.connect(), "EXISTS last") == b":1\r\n"
+
+
+def test_reading_ahead_begins_after_a_blocking_command() -> None:
+    server, client = with_big_value()
+    client.send(line("BLMPOP 0 1 list LEFT COUNT 20"))
+    expected = send_echoes(client, 100)
+    server.step()
+    server.ask(server.connect(), request("RPUSH", "list", *[b"v" * BIG] * 20))
+    assert len(client.connection.waiting) == 0
+    assert drain(server, client).endswith(expected)
+
+
+def test_nothing_is_read_ahead_before_authentication() -> None:
+    server, client = with_big_value(requirepass=b"p")
+    client.send(b"HELLO\r\n" * 50_000)
+    server.step()
+    assert client.connection.waiting
 
 
 def with_many_keys(**options: Any) -> SimulatedServer:
