@@ -121,6 +121,8 @@ class _Lane:
     def __init__(self) -> None:
         self.running: ProxySession | None = None
         self.running_since = 0.0
+        #: When a request of the lane last ran.
+        self.advanced_at = 0.0
         self.requests: deque[tuple[ForwardedRequest, float]] = deque()
 
 
@@ -245,8 +247,8 @@ class ForwardExecution:
             scripts.load(sources[0][0])
 
     def _advance(self, key: _LaneKey, lane: _Lane) -> None:
-        """Runs the requests of a lane until one must wait."""
-        peer = key[0]
+        """Runs the requests of a lane until one must wait, or the time of the tick has passed."""
+        peer, now, count = key[0], self._context.server.monotonic(), 0
         # Answer before the sender times out. After a timeout, the sender could not tell its client
         # that the request was not executed.
         patience_s = self._context.settings.cluster_forward_timeout_ms / 1000 * 0.8
@@ -254,9 +256,14 @@ class ForwardExecution:
             request, arrived_at = lane.requests[0]
             if not _has_room(peer):
                 return
-            if not self._start(peer, request):
-                if self._context.server.monotonic() - arrived_at < patience_s:
-                    return
+            if count >= _REQUESTS_PER_LOOK and self._executor.is_late():
+                self._is_held_due = True
+                return
+            if self._start(peer, request):
+                lane.advanced_at, count = self._context.server.monotonic(), count + 1
+            elif now - max(arrived_at, lane.advanced_at) < patience_s:
+                return
+            else:
                 peer.replies.append(ForwardedReply(request.number, error(NOT_READY)))
             lane.requests.popleft()
         del self._held[key]
@@ -391,14 +398,18 @@ class ForwardExecution:
             proxy.peer.replies.append(answer)
 
     def report_running(self, now: float) -> None:
-        """Sends `RUNNING` for long requests, so that they do not time out at their senders."""
+        """Sends `RUNNING` for long and queued requests, so that their senders keep waiting."""
         if now < self._report_at or self._context.keyspace.state.is_paused:
             return
         self._report_at = now + self._context.settings.cluster_forward_timeout_ms / 1000 / 4
-        for proxy, key in self.running.items():
-            if not proxy.is_blocked:
-                for request in (proxy.request, *[one for one, _ in self._lanes[key].requests]):
-                    proxy.peer.replies.append(ForwardedReply(request.number, b"", Status.RUNNING))
+        for (peer, _, _), lane in self._lanes.items():
+            if lane.running is not None:
+                if lane.running.is_blocked:
+                    continue
+                _report(peer, [lane.running.request])
+            _report(peer, [request for request, _ in lane.requests])
+        for peer, requests in self.received.items():
+            _report(peer, requests)
 
     def collect(self, sessions: Iterable[Session]) -> None:
         """Takes the replies of the long requests that have ended in this tick."""
@@ -408,6 +419,7 @@ class ForwardExecution:
                 if isinstance(reply, LongReply):
                     reply = b"".join(reply.parts)
                 self._answer(session, reply)
+                self._lanes[self.running[session]].advanced_at = self._context.server.monotonic()
                 self._retire(session)
 
     def end_tick(self, session: Session, wait_offset: int | None) -> None:
@@ -466,6 +478,10 @@ class ForwardExecution:
             self._retire(proxy)
         for key in [key for key in self._held if key[0] is peer]:
             del self._held[key], self._lanes[key]
+
+
+def _report(peer: Peer, requests: Iterable[ForwardedRequest]) -> None:
+    peer.replies += [ForwardedReply(one.number, b"", Status.RUNNING) for one in requests]
 
 
 def _has_room(peer: Peer) -> bool:

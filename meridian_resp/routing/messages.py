@@ -47,7 +47,7 @@ class Status(enum.IntEnum):
     LEADERSHIP_LOST = 2
     """The request was executed, but may not be committed. `reply` is the error for the client."""
     RUNNING = 3
-    """The request is still running, or waits for one that is. The sender restarts its timeout.
+    """The request is still running, or is queued. The sender restarts its timeout.
 
     For a blocked request, `reply` may have its new last arguments, separated by spaces.
     """

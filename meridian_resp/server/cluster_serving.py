@@ -229,7 +229,7 @@ class ClusterServing:
         self._excuse_pause(now)
         if execution.running:
             execution.collect(self._output.dirty)
-            execution.report_running(now)
+        execution.report_running(now)
         self.late_replies.choose_client()
         writes = replicas.take_writes()
         if self._pubsub.outgoing:
