@@ -50,8 +50,11 @@ if TYPE_CHECKING:
 
 #: A node's requests are paused while this many bytes are queued for it.
 PEER_BYTES_MAX: Final = 8 << 20
-#: Requests of a node between two checks of the clock. Each tick runs at least this many.
+#: Requests of a node between two checks whether the time of the tick has passed.
 _REQUESTS_PER_LOOK: Final = 32
+#: Slow requests end a turn after this time, however few they are. Replies and `RUNNING` are sent
+#: only at the end of the tick. Each node has a turn, and all lanes share another one.
+_TURN_MAX_S: Final = 0.05
 #: Commands without keys that a forwarded transaction may contain.
 _HARMLESS: Final = frozenset(
     {"asking", "echo", "ping", "publish", "select", "spublish", "time", "unwatch", "wait"}
@@ -210,14 +213,13 @@ class ForwardExecution:
 
     def run(self) -> None:
         """Executes requests until the time of the tick has passed."""
+        monotonic = self._context.server.monotonic
         if self._is_held_due:
-            self._is_held_due = False
-            for key, lane in list(self._held.items()):
-                self._advance(key, lane)
+            self._advance_held(monotonic() + _TURN_MAX_S)
         for peer, requests in list(self.received.items()):
             room = PEER_BYTES_MAX - peer.queued_bytes
-            count = 0
-            while requests and peer.reply_bytes < room:
+            count, until = 0, monotonic() + _TURN_MAX_S
+            while requests and peer.reply_bytes < room and monotonic() <= until:
                 self._take(peer, requests.popleft())
                 count += 1
                 if not count % _REQUESTS_PER_LOOK and self._executor.is_late():
@@ -246,7 +248,16 @@ class ForwardExecution:
         with suppress(CommandError):  # EVALSHA then gets NOSCRIPT, and the client sends the source
             scripts.load(sources[0][0])
 
-    def _advance(self, key: _LaneKey, lane: _Lane) -> None:
+    def _advance_held(self, until: float) -> None:
+        self._is_held_due = False
+        for key, lane in list(self._held.items()):
+            self._held[key] = self._held.pop(key)  # the next turn begins where this one ends
+            self._advance(key, lane, until)
+            if lane.advanced_at > until:
+                self.retry_held()
+                return
+
+    def _advance(self, key: _LaneKey, lane: _Lane, until: float) -> None:
         """Runs the requests of a lane until one must wait, or the time of the tick has passed."""
         peer, now, count = key[0], self._context.server.monotonic(), 0
         # Answer before the sender times out. After a timeout, the sender could not tell its client
@@ -256,7 +267,8 @@ class ForwardExecution:
             request, arrived_at = lane.requests[0]
             if not _has_room(peer):
                 return
-            if count >= _REQUESTS_PER_LOOK and self._executor.is_late():
+            is_late = count >= _REQUESTS_PER_LOOK and self._executor.is_late()
+            if is_late or lane.advanced_at > until:
                 self._is_held_due = True
                 return
             if self._start(peer, request):

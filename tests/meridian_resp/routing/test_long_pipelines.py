@@ -12,17 +12,28 @@ from tests.harness.joined_servers import KEYS, joined
 KEY = KEYS[1]
 
 
+@pytest.mark.parametrize(
+    ("client_count", "count", "request_s"), [(1, 2000, 0.001), (1, 40, 0.06), (40, 2, 0.06)]
+)
 @pytest.mark.parametrize("is_partition_full", [False, True])
 async def test_requests_wait_for_the_slow_ones_before_them(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_partition_full: bool
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    is_partition_full: bool,
+    client_count: int,
+    count: int,
+    request_s: float,
 ) -> None:
-    async with joined(4, cluster_forward_timeout_ms=500) as servers:
-        client, turns = servers.connect(4), servers[1].node.turns
-        await client.ask(*[f"GET {KEY}"] * 100)  # after short replies, more is forwarded at once
+    async with joined(4, cluster_forward_timeout_ms=1000) as servers:
+        clients, turns = [servers.connect(4) for _ in range(client_count)], servers[1].node.turns
+        # After short replies, more is forwarded at once.
+        await clients[0].ask(*[f"GET {KEY}"] * 100)
         execute_one = turns.execute_one
 
         def execute_slowly(session: Session, arguments: list[bytes]) -> None:
-            autojump_clock.jump(0.001)
+            autojump_clock.jump(request_s)
+            servers[1].serving.keep_alive()
+            servers[4].serving.forwarding.check()  # the sender's timers go on meanwhile
             execute_one(session, arguments)
 
         monkeypatch.setattr(turns, "execute_one", execute_slowly)
@@ -30,10 +41,12 @@ async def test_requests_wait_for_the_slow_ones_before_them(
             servers.held = {(2, 1), (3, 1)}
             servers.connect(1).send(f"RPUSH {{{KEY}}}list" + f" {'v' * 600_000}" * 2)
             await trio.sleep(0.01)
-        client.send(*[f"INCR {KEY}"] * 2000)
+        for number, client in enumerate(clients):
+            client.send(*[f"INCR {{{KEY}}}{number}"] * count)
         await trio.sleep(0.01)
         servers.heal()
-        assert await client.replies(2000) == list(range(1, 2001))
+        for client in clients:
+            assert await client.replies(count) == list(range(1, count + 1))
 
 
 async def test_requests_wait_for_a_partition_that_is_full_again_and_again(
