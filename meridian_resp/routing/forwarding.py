@@ -315,6 +315,7 @@ class Forwarding:
     def on_replies(self, peer: Peer, replies: list[ForwardedReply]) -> None:
         """Handles replies. Those to requests that are not in flight to this peer are ignored."""
         in_flight = self._in_flight
+        bytes_before, errors_before = peer.request_bytes, len(self._late_errors)
         for answer in replies:
             request = in_flight.get(answer.number)
             if request is None or request.route is None or request.route.peer is not peer:
@@ -339,6 +340,17 @@ class Forwarding:
             self._settle(request, answer.reply)
         if self._parked:
             self.must_retry = True
+            has_made_room = bytes_before >= PEER_BYTES_MAX and peer.request_bytes < bytes_before
+            if has_made_room and len(self._late_errors) == errors_before:
+                self._extend_parked(peer)
+
+    def _extend_parked(self, peer: Peer) -> None:
+        """Restarts the timeouts of the requests that wait for room at a healthy leader."""
+        now = self._monotonic()
+        for request in self._parked.values():
+            route = self._routes[request.message.slot]
+            if route is not None and route.peer is peer and route != request.refused_on:
+                self._restart_clock(request, now)
 
     def _park_again(self, request: Request) -> None:
         self._retried += 1

@@ -6,6 +6,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from cluster.replication import sender
+from meridian_resp.config.choices import AppendFsync
+from meridian_resp.routing import forwarding
 from meridian_resp.session.session import Session
 from tests.harness.joined_servers import KEYS, joined
 
@@ -59,3 +62,28 @@ async def test_requests_wait_for_a_partition_that_is_full_again_and_again(
         copies = [f"COPY {KEY} {{{KEY}}}{number}" for number in range(400)]
         servers[1].settings.tick_time_max_us = 0
         assert await client.pipeline(*copies) == [1] * 400
+
+
+@pytest.mark.parametrize("is_leader_answering", [True, False])
+async def test_requests_wait_for_room_as_long_as_the_leader_answers(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_leader_answering: bool
+) -> None:
+    monkeypatch.setattr(forwarding, "PEER_BYTES_MAX", 1)
+    async with joined(4, cluster_forward_timeout_ms=500) as servers:
+        servers.latency = lambda: 0.02
+        if not is_leader_answering:
+            await servers.ask(1, "CLIENT PAUSE 60000")
+        replies = await servers.connect(4).pipeline(*[f"INCR {KEY}"] * 15)
+        if is_leader_answering:
+            assert replies == list(range(1, 16))
+        else:
+            assert all("nothing was done" in str(reply) for reply in replies[1:])
+
+
+async def test_requests_do_not_keep_waiting_for_room_at_a_leader_without_quorum(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forwarding, "PEER_BYTES_MAX", 1)
+    async with joined(4, appendfsync=AppendFsync.ALWAYS) as servers:
+        monkeypatch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
+        assert "nothing was done" in await servers.ask(4, *[f"INCR {KEY}"] * 15)
