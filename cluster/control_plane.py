@@ -54,6 +54,11 @@ _NO_UNASSIGN: Final = (
 _NO_CONFIG_EPOCH: Final = (
     "ERR The user can assign a config epoch only when the node does not know any other node."
 )
+_DIVERGED: Final = (
+    "node {node} has another history of this cluster, because data directories were restored from"
+    " older copies. The two nodes may have different writes, so they must not run together. See"
+    ' "Diverged histories" in docs/cluster.md'
+)
 _ORPHANED_KEYS: Final = (
     "This node was removed from its cluster, or has lost its id. Its keys are still in the data "
     "directory, but are not served. To join a cluster, start it with an empty directory. To serve "
@@ -254,6 +259,8 @@ class ControlPlane:
             counts["messages_before_confirmation"] += 1
         elif isinstance(message, LogMessage):
             state.log.receive(node, endpoint, message, state.now)
+            if state.log.diverged_member is not None:
+                state.stop(_DIVERGED.format(node=state.log.diverged_member))
         elif isinstance(message, wire.GossipStream):
             self._on_gossip(node, event.start, endpoint, message.packet, is_stream=True)
         elif isinstance(message, BootstrapMessage):

@@ -434,10 +434,9 @@ class Recovery:
             self._refused = successor.cluster
             state.outbox.log(
                 logging.ERROR,
-                f"Cluster {successor.cluster} was recovered from cluster {current.cluster}, but "
-                "lacks a part of its history. This node does not follow it, because the two "
-                'may have different writes. Back up the keys of both, then see "Older copies of a '
-                'data directory" in docs/cluster.md',
+                f"This node does not follow cluster {successor.cluster}, which was recovered from "
+                f"another history of cluster {current.cluster}. The two clusters may have "
+                'different writes. See "Diverged histories" in docs/cluster.md',
             )
         return True
 

@@ -23,6 +23,7 @@ from cluster.metadata.commands import Proposal
 from cluster.metadata.deltas import Delta, DeltaLog, DeltaMismatch, follow
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import map_record
+from cluster.metadata.start_history import has_diverged
 from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import MapReply, MapRequest
 
@@ -57,6 +58,8 @@ class MapFollower:
         rng: Random,
     ) -> None:
         self.map = recovered
+        #: A member whose newer map does not continue the history of this one.
+        self.diverged_member: NodeId | None = None
         self._node = node
         self._options = options
         self._saves = saves
@@ -132,6 +135,8 @@ class MapFollower:
         except DeltaMismatch:
             self._request(fetch.source, 0, now)
             return True
+        if base and newer and self._is_diverged(base, newer):
+            self.diverged_member, newer = node, None  # saving it would replace the evidence
         if newer is not None:
             self._saving = newer
             saved = partial(self._saved, newer, base.epoch if base else 0, reply.delta)
@@ -184,6 +189,13 @@ class MapFollower:
             return None
         is_wanted = self._node in newer.members if base is None else newer.epoch > base.epoch
         return newer.published() if is_wanted else None
+
+    def _is_diverged(self, base: ClusterMap, newer: ClusterMap) -> bool:
+        own = base.members.get(self._node)
+        if own is None or self._node not in newer.members:
+            return False  # a removed node must get the map and leave
+        # The only voter of a cluster records its start before any other node can answer.
+        return has_diverged(base, newer, ignored=own.start)
 
     def _saved(self, newer: ClusterMap, from_epoch: int, delta: Delta | None, now: float) -> None:
         if self._saving is None or self._saving.cluster != newer.cluster:

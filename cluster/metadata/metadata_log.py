@@ -160,6 +160,10 @@ class MetadataLog:
             last_index=status.last_index,
         )
 
+    @property
+    def diverged_member(self) -> NodeId | None:
+        return self._follower.diverged_member
+
     def leaderless_ms(self, now: float) -> int | None:
         """Returns how long this voter has known no leader; None if the node is not a voter."""
         group = self.group

@@ -10,7 +10,8 @@ from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
 from cluster.requests import AcceptOldCopies, Form
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
-from tests.sim.cluster_checkers import LogsMatch, OneLeaderPerTerm, OneMapPerEpoch
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.sim.cluster_checkers import LogsMatch, MapsNeverGoBack, OneLeaderPerTerm, OneMapPerEpoch
 from tests.sim.cluster_world import SimulatedMachine
 
 
@@ -240,6 +241,13 @@ def test_copies_that_start_one_by_one_follow_a_node_that_joined_later(count: int
     assert [map_of(machine).cluster for machine in old] == [map_of(new).cluster] * count
 
 
+def reset_checkers(world: CalmWorld) -> None:
+    """Allows restored nodes to use epochs and terms again."""
+    world.world.one_map, world.world.logs_match = OneMapPerEpoch(), LogsMatch()
+    world.world.one_leader = OneLeaderPerTerm()
+    world.world.never_back = MapsNeverGoBack()
+
+
 def accept_copies_from_long_ago(world: CalmWorld, *, is_known: bool) -> SimulatedMachine:
     """Restores and accepts `world.machines`, which stay down. Returns the node that was asked."""
     if is_known:
@@ -260,9 +268,7 @@ def accept_copies_from_long_ago(world: CalmWorld, *, is_known: bool) -> Simulate
     world.run(world.options.leaderless_s)
     world.must(asked, AcceptOldCopies(nodes))
     world.must(asked, libraries.command_for({}, {"a": b"code"}))  # rewrites the settings
-    # The copies may use epochs and terms again.
-    world.world.one_map, world.world.logs_match = OneMapPerEpoch(), LogsMatch()
-    world.world.one_leader = OneLeaderPerTerm()
+    reset_checkers(world)
     return asked
 
 
@@ -294,7 +300,7 @@ def test_copies_that_have_served_as_a_cluster_do_not_follow_the_recovery(is_know
         world.run(60.0)
         assert map_of(first).cluster == cluster
         restart(world, first)
-    assert sum("lacks a part of its history" in line for line in lines) == 4
+    assert sum("recovered from another history" in line for line in lines) == 4
 
 
 @pytest.mark.parametrize("stopped", [1, 2, 3])
@@ -307,6 +313,60 @@ def test_copies_that_have_served_and_stopped_do_not_follow_the_recovery(stopped:
         world.world.start(machine)
         world.run(30.0)
     assert {map_of(machine).cluster for machine in world.machines} == {cluster}
+
+
+def restart_all(world: CalmWorld, machines: list[SimulatedMachine]) -> None:
+    for machine in machines:
+        restart(world, machine)
+        world.run(5.0)
+
+
+def restore(world: CalmWorld, copies: list[CrashableFileSystem]) -> None:
+    """Stops all machines, and gives these disks to the first ones."""
+    for machine in world.world.running():
+        world.world.crash(machine, "kept")
+    for machine, copy in zip(world.machines, copies, strict=False):
+        machine.disk = copy
+    reset_checkers(world)
+
+
+def test_copies_that_have_served_before_they_were_accepted_do_not_follow() -> None:
+    world = formed(is_stop_expected=True)
+    *old, newest = world.machines
+    nodes = tuple(machine.node for machine in old)
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in old]
+    restart_all(world, 2 * world.machines)
+    restore(world, copies)
+    for machine in old:
+        world.world.start(machine)
+    world.run_until(world.is_agreed)
+    world.world.start(newest)
+    world.run(40.0)
+    assert world.world.running() == [newest]
+    world.must(newest, AcceptOldCopies(nodes))
+    world.world.start(old[0])
+    world.run(30.0)
+    assert map_of(old[0]).cluster != map_of(newest).cluster
+
+
+def test_an_accepted_copy_from_a_discarded_history_stops() -> None:
+    world = formed(is_stop_expected=True)
+    victim, *intact = world.machines
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in world.machines]
+    restart_all(world, world.machines)
+    node, discarded = victim.node, victim.disk.crash_clone(victim.rng, "kept")
+    restore(world, copies)
+    for machine in world.machines:
+        world.world.start(machine)
+    world.run(10.0)
+    world.world.crash(victim, "kept")
+    victim.disk = discarded
+    world.run(30.0)
+    world.must(intact[0], AcceptOldCopies((node,)))
+    for _ in range(2):
+        world.world.start(victim)
+        world.run(30.0)
+        assert world.world.running() == intact and "another history" in victim.stopped_for
 
 
 def test_a_copy_that_is_older_than_the_recorded_starts_follows(

@@ -315,7 +315,7 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
             )
             yield Line(
                 "If this cluster was restored before, never accept a copy from the time that the"
-                " restore has undone. Its values would replace acknowledged writes unnoticed.",
+                " restore has undone. Its values can replace acknowledged writes unnoticed.",
                 {},
             )
             yield Line(
