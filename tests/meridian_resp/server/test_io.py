@@ -45,6 +45,14 @@ async def test_readiness_is_level_triggered() -> None:
     io.close()
 
 
+def test_wake_after_close_does_not_write_to_a_reused_descriptor(tmp_path: Path) -> None:
+    io = SystemIo()
+    io.close()
+    with (tmp_path / "a").open("wb"), (tmp_path / "b").open("wb"):
+        io.wake()
+    assert [file.read_bytes() for file in tmp_path.iterdir()] == [b"", b""]
+
+
 async def test_wake_ends_a_wait_once() -> None:
     io = SystemIo()
     async with trio.open_nursery() as nursery:
