@@ -95,6 +95,7 @@ class Recovery:
         self._token = 0
         #: A confirmed map of another cluster that lacks this node, and the node that confirmed it.
         self._excluding: tuple[ClusterMap, NodeId] | None = None
+        #: The last diverged cluster for which an error was logged.
         self._refused: ClusterId | None = None
         self._search_at = state.now + _SEARCH_S
 

@@ -194,7 +194,7 @@ class MapFollower:
         own = base.members.get(self._node)
         if own is None or self._node not in newer.members:
             return False  # a removed node must get the map and leave
-        # The only voter of a cluster records its start before any other node can answer.
+        # Ignore this node's last start: a sole voter records it before any node can answer.
         return has_diverged(base, newer, ignored=own.start)
 
     def _saved(self, newer: ClusterMap, from_epoch: int, delta: Delta | None, now: float) -> None:

@@ -34,18 +34,18 @@ def without_starts(current: ClusterMap, nodes: Collection[NodeId]) -> ClusterMap
     return replace(current, settings={n: v for n, v in current.settings.items() if n not in names})
 
 
-def has_diverged(current: ClusterMap, successor: ClusterMap, *, ignored: int) -> bool:
-    """Returns whether `current` has a start that the history of `successor` lacks.
+def has_diverged(current: ClusterMap, other: ClusterMap, *, ignored: int) -> bool:
+    """Returns whether `current` has a start that the history of `other` lacks.
 
-    A member counts only if both maps share one of its starts. Otherwise `successor` may just
+    A member counts only if both maps share one of its starts. Otherwise `other` may just
     have dropped the old nonces.
 
     Args:
         ignored: a nonce of `current` that does not count.
     """
-    for node in current.members.keys() & successor.members.keys():
+    for node in current.members.keys() & other.members.keys():
         own = [start for start in _starts(current, node) if start != _shorten(ignored)]
-        known = set(_starts(successor, node))
+        known = set(_starts(other, node))
         if not known.isdisjoint(own) and own[-1] not in known:
             return True
     return False
