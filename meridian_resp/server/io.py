@@ -129,7 +129,7 @@ class SystemIo:
             os.eventfd_write(self._wake_number, 1)
 
     def close(self) -> None:
-        # The last fsync of the log still calls `wake`, when a file may have taken the descriptor.
+        # Disables `wake`. The log's last fsync calls it later, when the descriptor may be reused.
         self._is_woken = True
         self._epoll.close()
         os.close(self._wake_number)

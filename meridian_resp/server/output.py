@@ -19,7 +19,7 @@ from meridian_resp.session.replies import PendingReply
 from meridian_resp.session.session import Session
 
 #: Amount of unsent output above the soft limit at which the commands of a client wait.
-READING_STOPS_BYTES: Final = 1 << 20
+UNSENT_BYTES_MAX: Final = 1 << 20
 _UNLIMITED: Final = BufferLimit(0, 0, 0)
 #: Maximum size of a send: copying megabytes to a socket buffer would delay all other clients. The
 #: rest is sent when the socket is reported as writable again.
@@ -181,11 +181,11 @@ class Output:
 
     # --- limits ---
 
-    def may_read(self, session: Session) -> bool:
-        """Returns whether more commands may be read from a client, given its unsent replies."""
+    def may_run(self, session: Session) -> bool:
+        """Returns whether more commands of a client may run, given its unsent replies."""
         if session.is_stopped:
             return False
-        return session.replies.size <= self._limit_of(session).soft_bytes + READING_STOPS_BYTES
+        return session.replies.size <= self._limit_of(session).soft_bytes + UNSENT_BYTES_MAX
 
     def close_slow(self, now_s: float) -> None:
         """Closes the clients that have been above their soft limits for too long."""
@@ -224,7 +224,7 @@ class Output:
         """Updates which events of the session's socket are reported."""
         wants_write = session.replies.is_sendable
         is_held = session.backlog or session.is_closing or session.is_parked or session.must_finish
-        wants_read = not is_held and self.may_read(session)
+        wants_read = not is_held and self.may_run(session)
         if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
             session.is_writing, session.is_reading = wants_write, False
             session.is_reading_ahead = False
@@ -244,7 +244,7 @@ class Output:
 
     def _must_read_ahead(self, session: Session) -> bool:
         is_allowed = session.may_read_ahead and session.parser.authenticated
-        return is_allowed and not (session.is_closing or self.may_read(session))
+        return is_allowed and not (session.is_closing or self.may_run(session))
 
     def watch_for_close(self, session: Session, *, is_wanted: bool) -> None:
         """Sets whether to report that a blocked client has closed its connection."""

@@ -208,7 +208,7 @@ class Turns:
         session.is_queued_to_run = False
         if session.is_busy or session.is_closing or not session.backlog:
             return
-        if not self._output.may_read(session):
+        if not self._output.may_run(session):
             self._output.update_interest(session)
             return  # queued again when its replies have been sent
         backlog, at = session.take_backlog()

@@ -10,7 +10,7 @@ import pytest
 from meridian_resp.config.redis_values import BufferLimit, BufferLimits
 from meridian_resp.protocol.replies import Parts
 from meridian_resp.server.io import READABLE, WRITABLE
-from meridian_resp.server.output import READING_STOPS_BYTES
+from meridian_resp.server.output import UNSENT_BYTES_MAX
 from tests.harness.failing_files import FailWhile
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import SimulatedServer, line, request
@@ -55,7 +55,7 @@ def test_commands_stop_at_unsent_output_and_resume() -> None:
     session = server.session(client)
     stopped_at = session.command_count
     assert stopped_at < 25
-    assert session.replies.size < READING_STOPS_BYTES + 11 * BIG
+    assert session.replies.size < UNSENT_BYTES_MAX + 11 * BIG
     client.send(line("PING"))
     server.step()
     assert session.command_count == stopped_at
@@ -78,7 +78,7 @@ def test_a_client_may_send_a_long_pipeline_before_it_reads() -> None:
         expected = send_echoes(client, 400)
         server.step()
         assert len(client.connection.waiting) == 0
-        assert server.session(client).replies.size < READING_STOPS_BYTES + BIG
+        assert server.session(client).replies.size < UNSENT_BYTES_MAX + BIG
         assert drain(server, client) == expected
         assert server.io.interest(client) == READABLE
 
