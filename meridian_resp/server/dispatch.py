@@ -49,6 +49,8 @@ from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.routed_commands import RoutedCommands
     from meridian_resp.server.accounting import Accounting
@@ -96,6 +98,7 @@ class Dispatcher:
         long_commands: LongCommands,
         *,
         router: RoutedCommands | None,
+        monotonic: Callable[[], float],
     ) -> None:
         self._context = context
         self._keyspace = context.keyspace
@@ -107,6 +110,7 @@ class Dispatcher:
         self._output = output
         self._long_commands = long_commands
         self._router = router
+        self._monotonic = monotonic
         self.blocked = BlockedClients(context.keyspace)
         #: Sessions whose replies of this tick must wait for an fsync of the log.
         self.must_sync: set[Session] = set()
@@ -153,11 +157,14 @@ class Dispatcher:
         runnable.tick_calls += 1
         return True
 
-    def run(self, session: Session, commands: list[list[bytes]], at: int, end: int) -> int:
+    def run(
+        self, session: Session, commands: list[list[bytes]], at: int, end: int, until_s: float
+    ) -> int:
         """Executes commands[at:end] in order; returns the index of the next command.
 
         Stops early if the session closes, is blocked or must wait, has large replies, or has too
-        many pending requests to other nodes. Never raises an exception because of client input.
+        many pending requests to other nodes. Also stops after a slow command that ends later than
+        `until_s`. Never raises an exception because of client input.
         """
         context = self._context
         context.session = session
@@ -181,7 +188,11 @@ class Dispatcher:
                 is_plain = session.is_plain and self._conditions.is_plain
                 table = session.plain if is_plain else _NO_TABLE
                 big_bytes += _big_bytes(session.replies.ready)
-                if big_bytes > TURN_OUTPUT_BYTES_MAX or state.long_bytes > TICK_BATCH_BYTES_MAX:
+                if (
+                    big_bytes > TURN_OUTPUT_BYTES_MAX
+                    or state.long_bytes > TICK_BATCH_BYTES_MAX
+                    or self._monotonic() > until_s
+                ):
                     break
                 continue
             at += 1
@@ -207,8 +218,9 @@ class Dispatcher:
             runnable.tick_calls += 1
             if len(reply) > _BIG_REPLY_BYTES:
                 big_bytes += len(reply)
-                if big_bytes > TURN_OUTPUT_BYTES_MAX:
-                    break
+                end = at if big_bytes > TURN_OUTPUT_BYTES_MAX else end
+            if runnable.may_be_slow and self._monotonic() > until_s:
+                break
         if runnable is not None:
             session.last_command = runnable.name
         return at

@@ -191,6 +191,7 @@ class Node:
             output,
             self.long_commands,
             router=self._router,
+            monotonic=io.monotonic,
         )
         self.turns = Turns(io, self.dispatcher, output, self.settings, self._end_wait_for_keys)
         self._starting_until_s = io.monotonic() + _STARTING_S

@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 #: Commands between two checks of the clock. Writing a new key takes about 10 us.
 _COMMANDS_PER_LOOK: Final = 64
+#: If a tick is this much overdue, a turn also ends between those checks, after any slow command.
+#: Ending it sooner would split short pipelines, and cost a second send for each.
+_OVERDUE_S: Final = 0.005
 #: Under back-pressure, a session is parked if it sends more than this many bytes in a turn.
 _HEAVY_BYTES: Final = 4096
 
@@ -171,10 +174,11 @@ class Turns:
             return
         end = min(count, at + self._settings.turn_commands_max)
         part = min(end, at + _COMMANDS_PER_LOOK)
-        done = self._dispatcher.run(session, commands, at, part)
+        until_s = self.started_s + self._settings.tick_time_max_us / 1e6 + _OVERDUE_S
+        done = self._dispatcher.run(session, commands, at, part, until_s)
         while done == part < end and not (session.must_stop or self.is_late()):
             part = min(end, done + _COMMANDS_PER_LOOK)
-            done = self._dispatcher.run(session, commands, done, part)
+            done = self._dispatcher.run(session, commands, done, part, until_s)
         session.command_count += done - at
         if session.replies.ready:
             output.mark_dirty(session)

@@ -40,7 +40,7 @@ class Runnable:
 
     __slots__ = (
         "calls", "calls_at_level", "duration_buckets", "duration_sum_s", "errors", "handler",
-        "is_write", "least", "most", "name", "rejected", "spec", "tick_calls",
+        "is_write", "least", "may_be_slow", "most", "name", "rejected", "spec", "tick_calls",
         "unfinished", "usec",
     )  # fmt: skip
 
@@ -52,6 +52,9 @@ class Runnable:
         self.least = abs(spec.arity)
         self.most = spec.arity if spec.arity >= 0 else sys.maxsize
         self.is_write = Flag.WRITE in spec.flags
+        #: A pipeline reads the clock after this command. SET takes constant time, but Redis does
+        #: not flag it as fast.
+        self.may_be_slow = Flag.FAST not in spec.flags and spec.name != "set"
         self.reset()
 
     def reset(self) -> None:

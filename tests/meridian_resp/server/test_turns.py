@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from meridian_resp.session.context import Context
+from meridian_resp.session.outcomes import Outcome
 from tests.harness.simulated_server import SimulatedServer, line
 
 
@@ -26,6 +28,30 @@ def test_heavy_writers_are_paused_while_flushes_lag(
     server.step()
     assert server.ask(light, "GET n") == b"$2\r\n40\r\n"
     assert heavy.take().count(b":") == 40
+
+
+@pytest.mark.parametrize("prefix", ["", "CONSISTENCY ONE "])
+@pytest.mark.parametrize("command", ["EVAL return(1) 0", "LINSERT list BEFORE a b"])
+def test_others_are_served_between_the_slow_commands_of_a_pipeline(
+    command: str, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = SimulatedServer().open()
+    slow, other = server.connect(), server.connect()
+    runnable = server.node.runnables.by_full_name[command.split(maxsplit=1)[0].lower()]
+    handler = runnable.handler
+
+    def take_long(context: Context, arguments: list[bytes]) -> Outcome:
+        server.pass_s(0.05)
+        return handler(context, arguments)
+
+    monkeypatch.setattr(runnable, "handler", take_long)
+    slow.send(line(prefix + command) * 20)
+    for _ in range(10):
+        other.send(line("PING"))
+        server.tick()
+        server.tick()
+        assert other.take() == b"+PONG\r\n"
+        assert slow.take().count(b":") == 2
 
 
 def test_one_parked_session_goes_on_per_pause() -> None:
