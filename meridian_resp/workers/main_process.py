@@ -63,6 +63,13 @@ _PAUSE_MAX_S: Final = 10.0
 _LONG_RUN_S: Final = 60.0
 #: How long clients wait for the start. Afterwards they get errors for keys that are not served.
 _HOLD_S: Final = 10.0
+#: How long the start waits for unserved slots. They may need an operator, and a service manager
+#: would meanwhile restart a server that is not ready.
+_UNSERVED_S: Final = 60.0
+_UNSERVED: Final = (
+    "Some slots are still not served after %.0f s. Clients get errors for their keys, and can use"
+    " all others. `meridian-ctl status` shows what is missing"
+)
 #: Time to stop beyond `shutdown-timeout`. Then a worker is killed.
 _STOP_S: Final = 60.0
 #: A worker without a report for this time gets no new clients, unless all are silent.
@@ -243,14 +250,28 @@ class MainProcess:
 
     async def _wait_ready(self, on_ready: Callable[[], None]) -> None:
         count = len(self._numbers)
-        await _poll(lambda: len(self._in_state(State.READY)) + len(self._retired) == count)
-        ready = self._in_state(State.READY)
-        if len({worker.cluster for worker in ready}) != 1:
-            found = ", ".join(f"{worker.name} is in {worker.cluster}" for worker in ready)
+
+        def are_all(workers: list[_Worker]) -> bool:
+            return len(workers) + len(self._retired) == count
+
+        await _poll(lambda: are_all(self._members()))
+        with trio.move_on_after(_UNSERVED_S) as waiting:
+            await _poll(lambda: are_all(self._in_state(State.READY)))
+        await _poll(lambda: are_all(self._members()))
+        members = self._members()
+        if len({worker.cluster for worker in members}) != 1:
+            found = ", ".join(f"{worker.name} is in {worker.cluster}" for worker in members)
             self._fail(f"the workers are not in one cluster: {found or 'all have left it'}")
-        else:
-            self._is_ready = True
-            on_ready()
+            return
+        if waiting.cancelled_caught:
+            logger.warning(_UNSERVED, _UNSERVED_S)
+        self._is_ready = True
+        on_ready()
+
+    def _members(self) -> list[_Worker]:
+        """Returns the workers that have a cluster map."""
+        listening = self._in_state(State.LISTENING)
+        return self._in_state(State.READY) + [worker for worker in listening if worker.cluster]
 
     def _in_state(self, state: State) -> list[_Worker]:
         return [worker for worker in self._running.values() if worker.state is state]

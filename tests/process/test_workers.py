@@ -374,6 +374,21 @@ def test_a_worker_that_cannot_start_stops_the_server(tmp_path: Path) -> None:
     assert "Address already in use" in log and "worker-1 has exited with 1" in log
 
 
+@pytest.mark.extended
+def test_unserved_slots_delay_the_start_only_for_a_while(tmp_path: Path) -> None:
+    first, second = Server(tmp_path / "a"), Server(tmp_path / "b")
+    seeds = ("--seeds", *(f"127.0.0.1:{server.port - 1}" for server in (first, second)))
+    options = ("--cluster-replicas", "1", *seeds, *PATIENT)
+    with (
+        first.started(2, "--machine", "a", *options),
+        second.running(2, "--machine", "b", *options),
+    ):
+        first.wait_logged("Ready. Connect with")
+    with first.started(2, "--machine", "a", *options):
+        wait_until(lambda: "Ready. Connect" in first.log.read_text(), 150, "the end of the wait")
+        assert "Some slots are still not served" in first.log.read_text()
+
+
 def test_no_worker_starts_if_a_gossip_port_is_taken(tmp_path: Path) -> None:
     """With an equal secret, the others would join the cluster that has the port."""
     server = Server(tmp_path)
