@@ -180,10 +180,16 @@ class Outbox:
     def log(self, level: int, text: str) -> None:
         self.put(LogLine(level, text))
 
-    def count_invalid(self, node: NodeId, reason: str, now: float) -> None:
-        """Counts a message that a correct member cannot have sent. Warns once a minute."""
+    def count_invalid(self, node: NodeId, reason: str, now: float, *, error: str = "") -> None:
+        """Counts a message that a correct member cannot have sent.
+
+        Logs `error`, or else a general warning, once a minute.
+        """
         self.counts[f"messages_refused_{reason}"] += 1
-        if count := self._warnings.count(reason, now):
+        count = self._warnings.count(reason, now)
+        if count and error:
+            self.log(logging.ERROR, error)
+        elif count:
             self.log(
                 logging.WARNING,
                 f"Dropped an invalid message from node {node} ({reason}); "

@@ -32,6 +32,7 @@ from cluster.metadata.proposer import Proposer
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted, dropped_record
 from cluster.metadata.values import ClusterMap, CommandResult, InitialCluster
 from cluster.raft import Campaign, HardState, Propose, Role, SnapshotReported, Unreachable
+from cluster.raft.admission import OTHER_HISTORY
 from cluster.raft.messages import AppendRequest, Heartbeat, SnapshotRequest
 from cluster.requests import Done, RequestRefused, new_request_id
 from cluster.transport.messages import (
@@ -48,6 +49,11 @@ _VOTER_HINTS_MAX: Final = 16
 _TIMED_OUT: Final = RequestRefused(
     "ERR The change may have been made (no leader of the metadata log answered in time)",
     is_unknown=True,
+)
+_OTHER_HISTORY: Final = (
+    "Node {node} leads the metadata log, but has another history of this cluster: it lacks entries"
+    " that this node has committed. Data directories were restored from older copies, and replicas"
+    ' may differ. See "Diverged histories" in docs/cluster.md'
 )
 
 
@@ -208,14 +214,7 @@ class MetadataLog:
     def abort(self, now: float) -> None:
         """Drops the log and map of a cluster that this node has not joined. Keeps its vote."""
         self._follower.clear()
-        if (group := self.group) is not None:
-            self._past_votes = dict(self.past_votes())
-            vote = self._past_votes[group.cluster]
-            self._outbox.saves.add((dropped_record(group.cluster, vote),))
-            group.is_closed = True
-        self.group = self._duties = self._leader_hint = None
-        self._leadership = self._voter_hints = ()
-        self._appended.clear()
+        self._drop_group()
 
     def campaign(self, now: float) -> None:
         """Starts an election at once if this node is a voter and knows no leader."""
@@ -260,6 +259,8 @@ class MetadataLog:
             self._send(node, redirect, endpoint)
         if flaw == "cluster":
             self._outbox.counts["messages_refused_cluster"] += 1  # normal after a recovery
+        elif flaw == OTHER_HISTORY:
+            self._outbox.count_invalid(node, flaw, now, error=_OTHER_HISTORY.format(node=node))
         elif flaw:
             self._outbox.count_invalid(node, flaw, now)
 
@@ -311,7 +312,9 @@ class MetadataLog:
             outcomes = group.process(now)
             for outcome in outcomes:
                 self._on_outcome(outcome, group.raft.leader, now)
-            if not self._track_leadership(group, now) and not outcomes:
+            if self._leads_old_log(group):
+                self._drop_group()
+            elif not self._track_leadership(group, now) and not outcomes:
                 break
         if self._results:
             self._deliver_results(now)
@@ -407,6 +410,17 @@ class MetadataLog:
         )
         return self.group
 
+    def _drop_group(self, vote: HardState | None = None) -> None:
+        """Forgets the log. Remembers `vote`, by default the group's term and vote."""
+        if (group := self.group) is not None:
+            self._past_votes = dict(self.past_votes())
+            vote = self._past_votes[group.cluster] = vote or self._past_votes[group.cluster]
+            self._outbox.saves.add((dropped_record(group.cluster, vote),))
+            group.is_closed = True
+        self.group = self._duties = self._leader_hint = None
+        self._leadership = self._voter_hints = ()
+        self._appended.clear()
+
     def _on_raft_message(self, source: NodeId, message: RaftMessage, now: float) -> str:
         group, current = self.group, self.map
         if group is None:
@@ -420,6 +434,11 @@ class MetadataLog:
             vote = self._past_votes.get(current.cluster, HardState())
             group = self._open_group(DurableGroup(current.cluster, hard_state=vote), now)
         flaw = group.receive(source, message, now)
+        if flaw == OTHER_HISTORY and self._is_overtaken(group):
+            # The leader may count on entries that this node has acknowledged. A higher term makes
+            # it start again.
+            self._drop_group(HardState(group.raft.term + 1))
+            return ""
         if group.former_voters and self._duties is not None:
             self._duties.run_soon(now)
         return flaw
@@ -440,10 +459,29 @@ class MetadataLog:
                 self._proposer.leader_changed(raft.leader, now)
         return True
 
+    def _leads_old_log(self, group: MetadataGroup) -> bool:
+        """Returns whether this node leads a log from an older copy of its data directory.
+
+        No other node can commit anything without the only voter, so its map cannot be newer than
+        its whole log. No election would end this leadership.
+        """
+        if not (self.is_leader and self._is_overtaken(group)):
+            return False
+        status = group.raft.status()
+        return status.applied == status.last_index
+
+    def _is_overtaken(self, group: MetadataGroup) -> bool:
+        """Returns whether this node is the only voter in its log, and has fetched a newer map."""
+        if self.map is None or group.map is None or self.map.epoch <= group.map.epoch:
+            return False
+        configuration = group.raft.configuration
+        return configuration.voters | configuration.outgoing == {self._node}
+
     def _run_duties(self, duties: Duties, now: float) -> None:
         group, current = self.group, self.map
         assert group is not None
-        if current is None or not self._appended.keys().isdisjoint(self._duty_ids):
+        is_busy = not self._appended.keys().isdisjoint(self._duty_ids)
+        if current is None or is_busy or self._is_overtaken(group):
             duties.postpone(now)
             return
         actions = duties.run(current, self._members, group.raft.status(), group.former_voters, now)

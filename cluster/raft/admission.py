@@ -11,11 +11,13 @@ log of a lagging member may not name its leader yet.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
 from cluster.raft.entries import Entry
+from cluster.raft.log import RaftLog
 from cluster.raft.messages import (
     AppendReply,
     AppendRequest,
@@ -33,6 +35,8 @@ from cluster.raft.state import GroupState
 #: The largest increase of the term by one message: more than a century of elections. Without a
 #: limit, one forged message could use up all terms.
 TERM_STEP_MAX: Final = 1 << 32
+#: The leader lacks a committed entry. Raft rules that out unless members have lost durable state.
+OTHER_HISTORY: Final = "history"
 
 
 def flaw_of(state: GroupState, message: Message) -> str:
@@ -90,8 +94,25 @@ def _flaw_of_leader(
         snapshot = message.snapshot
         if not snapshot.index or not 0 < snapshot.term <= message.term:
             return "index"
-        return "" if snapshot.configuration.voters else "configuration"
+        if not snapshot.configuration.voters:
+            return "configuration"
+        return _flaw_of_history(state.log, snapshot.index, snapshot.term)
     last_term = message.entries[-1].term if message.entries else message.previous_term
     if last_term > message.term:
         return "entries"
-    return flaw_of_entries(message.entries, message.previous_index, message.previous_term)
+    index, term, entries = message.previous_index, message.previous_term, message.entries
+    flaw = flaw_of_entries(entries, index, term)
+    return flaw or _flaw_of_history(state.log, index, term, entries)
+
+
+def _flaw_of_history(log: RaftLog, index: int, term: int, entries: Sequence[Entry] = ()) -> str:
+    """Compares the leader's entry (`index`, `term`) and those after it with the committed ones.
+
+    Members that were restored from older copies can use a term again, so the contents count too.
+    """
+    if index <= log.commit and log.term_at(index) not in (None, term):
+        return OTHER_HISTORY
+    shared = [entry for entry in entries if log.first_index <= entry.index <= log.commit]
+    if shared and list(log.entries(shared[0].index, sys.maxsize)[: len(shared)]) != shared:
+        return OTHER_HISTORY
+    return ""

@@ -349,6 +349,65 @@ def test_copies_that_have_served_before_they_were_accepted_do_not_follow() -> No
     assert map_of(old[0]).cluster != map_of(newest).cluster
 
 
+@pytest.mark.parametrize("later_changes", [3, 10])
+def test_a_voter_refuses_a_leader_that_lacks_its_committed_entries(later_changes: int) -> None:
+    """The copies are of running nodes and have the newer map, so the starts show nothing."""
+    world = formed()
+    *old, intact = world.machines
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in old]
+    for number in range(5):
+        world.must(intact, SetSetting("lost", str(number)))
+    restore(world, copies)
+    world.world.is_honest = False
+    for machine in old:
+        world.world.start(machine)
+    world.run_until(world.is_agreed)
+    for number in range(later_changes):
+        world.must(old[0], SetSetting("later", str(number)))
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    world.world.start(intact)
+    for _ in range(30):
+        before = world.network.events_count
+        world.run(1.0)
+        assert world.network.events_count - before < 1000, "a rejected append is repeated at once"
+    assert any("has another history" in line for line in lines)
+
+
+@pytest.mark.parametrize("refused_starts", [0, 1, 3])
+def test_an_accepted_copy_of_a_former_sole_voter_joins_the_log_again(
+    refused_starts: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = CalmWorld(3)
+    world.world.is_stop_expected = True
+    victim, other, _ = world.machines
+    world.must(victim, Form())
+    node, copy = victim.node, victim.disk.crash_clone(victim.rng, "kept")
+    world.meet()
+    world.run(30.0)
+    restart_all(world, world.machines)
+    world.world.crash(victim, "kept")
+    victim.disk = copy
+    # At each start, the copy elects itself before any node can answer.
+    for checker, name in ((OneLeaderPerTerm, "leads"), (LogsMatch, "saved")):
+        monkeypatch.setattr(checker, name, lambda *_: None)
+    reset_checkers(world)
+    for _ in range(refused_starts):
+        world.world.start(victim)
+        world.run(30.0)
+        assert "older copy" in victim.stopped_for
+    world.run(30.0)
+    world.must(other, AcceptOldCopies((node,)))
+    world.world.start(victim)
+    world.run(60.0)
+    restart(world, victim)
+    world.run(10.0)
+    assert world.world.running() == world.machines and world.is_agreed()
+    statuses = [machine.state.log.status for machine in world.machines]
+    assert sorted(status.role for status in statuses) == ["follower", "follower", "leader"]
+    assert len({(status.term, status.applied) for status in statuses}) == 1
+
+
 def test_an_accepted_copy_from_a_discarded_history_stops() -> None:
     world = formed(is_stop_expected=True)
     victim, *intact = world.machines

@@ -37,6 +37,10 @@ def append(*entries: Entry, term: int = 2) -> AppendRequest:
     return replace(LoneMember().append(term, (3, 2)), entries=entries)
 
 
+def after_first(*entries: Entry) -> AppendRequest:
+    return replace(append(*entries), previous_index=1, previous_term=1)
+
+
 def snapshot(index: int, term: int, members: Configuration) -> SnapshotRequest:
     """A snapshot from the leader."""
     held = Snapshot(index, term, members)
@@ -64,6 +68,10 @@ TO_FOLLOWER: dict[str, tuple[Message, str]] = {
         "configuration",
     ),
     "a snapshot of a later term": (snapshot(9, 3, MEMBERS), "index"),
+    "another term before the entries": (replace(append(), previous_index=2), "history"),
+    "another committed entry": (after_first(Entry(2, 2)), "history"),
+    "another committed command in the same term": (after_first(Entry(2, 1, b"other")), "history"),
+    "a snapshot with another committed entry": (snapshot(2, 2, MEMBERS), "history"),
     "a snapshot without voters": (snapshot(9, 2, Configuration()), "configuration"),
 }
 
