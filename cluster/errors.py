@@ -34,6 +34,21 @@ class ClusterStopped(ClusterError):
         return self.reason
 
 
+class SafetyCopyError(ClusterError):
+    """The directory of a safety copy cannot be written."""
+
+    def __init__(self, directory: str, reason: str) -> None:
+        super().__init__(directory, reason)
+        self.directory = directory
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return (
+            f"{self.directory} cannot be written: {self.reason}. Make room, or replace that"
+            " directory by a symbolic link to an empty one on another disk"
+        )
+
+
 class LogCompactedError(ClusterError):
     """The entry at `index` was requested, but the log begins at `first_index`."""
 

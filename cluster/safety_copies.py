@@ -1,8 +1,14 @@
-"""Saves a restored data directory before its node drops the partitions that have moved away.
+"""Saves a data directory before its node discards keys that may exist nowhere else.
 
-Their present voters may have been restored too, from before the move. This node then has the last
-copy. It cannot keep that as a replica: a log from a discarded history could win an election. So
-the keys go to a subdirectory that only the operator reads and removes (docs/cluster.md).
+That happens after directories were restored from older copies, in two ways:
+
+* A restored node drops partitions that have moved away. Their present voters may have been
+  restored too, from before the move.
+* Restored nodes elect a leader that lacks acknowledged writes, and its snapshots replace the
+  copies of an intact node.
+
+The node cannot keep such keys as a replica: a log from a discarded history could win an election.
+So they go to a subdirectory that only the operator reads and removes (docs/cluster.md).
 """
 
 from __future__ import annotations
@@ -12,7 +18,7 @@ import os
 from glob import glob
 from typing import TYPE_CHECKING, Final
 
-from cluster.errors import ClusterStopped
+from cluster.errors import ClusterStopped, SafetyCopyError
 from cluster.identity import NodeId
 from cluster.replication.layout import Layout
 from cluster.slots import SlotSet
@@ -28,6 +34,13 @@ logger = logging.getLogger(__name__)
 
 _PREFIX: Final = "safety-copy-"
 _ADVICE: Final = 'Before you remove it, read "Safety copies" in docs/cluster.md'
+_CONTRADICTED: Final = (
+    "This node has committed writes that the leaders of these slots lack: %s. Other nodes were"
+    " restored from older copies, or have lost data. This node makes a safety copy before it takes"
+    ' their keys. See "Diverged histories" in docs/cluster.md'
+)
+#: Each attempt blocks the server, and every waiting partition would make its own.
+_RETRY_S: Final = 5.0
 
 
 def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Engine) -> None:
@@ -39,26 +52,76 @@ def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Eng
     slots = _find_moved_slots(state, cluster_map)
     if not slots:
         return
+    logger.warning("These slots of the restored directory have moved or split since: %s", slots)
+    try:
+        _save(engine)
+    except SafetyCopyError as failure:
+        raise ClusterStopped(
+            f"this restored directory may have the last copy of some keys, and {failure}."
+            " Then start again"
+        ) from None
+
+
+class ContradictedCopies:
+    """Saves the copies that have committed writes which their leaders lack."""
+
+    def __init__(self, state: NodeState, engine: Engine) -> None:
+        self._state = state
+        self._engine = engine
+        #: By group: (term, index) at which its log ends in the newest safety copy.
+        self._saved: dict[int, tuple[int, int]] = {}
+        self._reported: dict[int, tuple[int, int]] = {}
+        self._failure = ("", "")
+        self._retry_at = float("-inf")
+
+    def save(self) -> None:
+        """Must be called before a snapshot is installed. Blocks while it makes a copy.
+
+        A safety copy has all partitions, so it also covers those that are contradicted later.
+
+        Raises:
+            SafetyCopyError: no snapshot may be installed.
+        """
+        copies = self._state.copies
+        contradicted = [number for number, group in copies.items() if group.is_contradicted]
+        if not contradicted:
+            return
+        ends = {number: (group.log.last_term, group.log.last) for number, group in copies.items()}
+        if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
+            self._reported |= {number: ends[number] for number in new}
+            logger.error(_CONTRADICTED, SlotSet.union(copies[number].slots for number in new))
+        if any(self._saved.get(number) != ends[number] for number in contradicted):
+            self._save_unless_failing()
+            self._saved = ends
+
+    def _save_unless_failing(self) -> None:
+        if self._state.now < self._retry_at:
+            raise SafetyCopyError(*self._failure)
+        try:
+            _save(self._engine)
+        except SafetyCopyError as failure:
+            self._failure = failure.directory, failure.reason
+            self._retry_at = self._state.now + _RETRY_S
+            raise
+
+
+def log_safety_copies(directory: str) -> None:
+    for name in sorted(glob(f"{_PREFIX}*", root_dir=directory)):
+        logger.warning("%s takes up disk space. %s", os.path.join(directory, name), _ADVICE)
+
+
+def _save(engine: Engine) -> None:
+    """Raises SafetyCopyError."""
     files, number = engine.store.files, engine.appended_offset
     stem = os.path.join(files.directory, _PREFIX)
-    logger.warning("These slots of the restored directory have moved or split since: %s", slots)
     try:
         # A complete copy may be from another restore, or from another node through a link.
         while (target := files.subdirectory(f"{_PREFIX}{number}")).exists(CURRENT):
             number += 1
         engine.copy_to(target)
     except (OSError, StorageError) as failure:
-        raise ClusterStopped(
-            f"this restored directory may have the last copy of some keys, and {stem}{number}"
-            f" cannot be written: {failure}. Make room, or replace that directory by a symbolic"
-            " link to an empty one on another disk. Then start again"
-        ) from None
+        raise SafetyCopyError(f"{stem}{number}", str(failure)) from None
     logger.warning("Saved all keys of this node in %s%d. %s", stem, number, _ADVICE)
-
-
-def log_safety_copies(directory: str) -> None:
-    for name in sorted(glob(f"{_PREFIX}*", root_dir=directory)):
-        logger.warning("%s takes up disk space. %s", os.path.join(directory, name), _ADVICE)
 
 
 def _find_moved_slots(state: NodeState, cluster_map: ClusterMap) -> SlotSet:

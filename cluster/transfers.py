@@ -22,6 +22,7 @@ from typing import Final
 import attrs
 import trio
 
+from cluster.errors import SafetyCopyError
 from cluster.repairs import Repairs
 from cluster.replication import copies, installs
 from cluster.replication.copies import Need
@@ -35,6 +36,7 @@ from cluster.replication.messages import (
     TransferMessage,
 )
 from cluster.replication.state import NodeState
+from cluster.safety_copies import ContradictedCopies
 from storage.codec import checksum
 from storage.engine import Engine
 from storage.errors import CorruptionError, GroupChangedError, StorageError
@@ -128,6 +130,7 @@ class Transfers:
         self._state = state
         self._engine = engine
         self._snapshots = engine.snapshots
+        self._contradicted = ContradictedCopies(state, engine)
         self._wakeup = wakeup
         self._request_tick = request_tick
         self._bytes_per_s = bytes_per_s
@@ -323,6 +326,7 @@ class Transfers:
     async def _receive(self, transfer: Transfer, need: Need) -> None:
         pause_s = self._state.options.retry_s
         try:
+            self._contradicted.save()  # if this fails, the download would be in vain
             with self._engine.groups.backlog.hold() if need.group.is_damaged else nullcontext():
                 if transfer.snapshot is None:
                     with transfer.scope:
@@ -332,7 +336,7 @@ class Transfers:
                     self._post(transfer.peer, TransferEnd(transfer.number))
                 if transfer.scope.cancelled_caught or not await self._use(transfer, need):
                     await self._remove_files(transfer)
-        except (StorageError, OSError) as error:
+        except (StorageError, OSError, SafetyCopyError) as error:
             logger.error(
                 "Partition %d cannot be copied from %s: %s", transfer.group, transfer.peer, error
             )
@@ -398,6 +402,7 @@ class Transfers:
         assert transfer.snapshot is not None
         if not installs.is_usable(state, need, transfer.snapshot.state):
             return False
+        self._contradicted.save()
         waiting[need] = transfer
         snapshots = {one: it.snapshot for one, it in waiting.items() if it.snapshot is not None}
         install = installs.begin_install(state, need, {n: it.state for n, it in snapshots.items()})

@@ -25,6 +25,7 @@ from storage.entry_format import (
     split_entries,
 )
 from storage.errors import CorruptionError
+from storage.group_log import GroupLog
 from storage.group_state import decode_split
 
 #: Half the size of one read from the write-ahead log.
@@ -192,6 +193,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     if log.last_term == 0 < log.last and group.snapshot_term != probe.term:
         index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
+    group.is_contradicted = not group.can_catch_up and _lacks_applied_entries(probe, log)
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
         if group.is_damaged:
@@ -205,6 +207,20 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     # Reply only when the term is durable. Otherwise, after a power loss, this node could follow
     # the previous leader again.
     state.send_after_save(link, Match(group.number, group.term, probe.tick, index))
+
+
+def _lacks_applied_entries(probe: Probe, log: GroupLog) -> bool:
+    """Whether the probe proves that its sender lacks the last entry applied to this copy.
+
+    Raft rules that out, unless a majority has lost its data or was restored from older copies.
+    """
+    term = log.term_at(log.applied)
+    if not term:
+        return False  # no copy, an empty one, or a remainder
+    earlier = [other for index, other in probe.terms if index <= log.applied]
+    if not earlier:
+        return any(other < term for _, other in probe.terms)  # terms never decrease along a log
+    return probe.last < log.applied or earlier[-1] != term
 
 
 def take_log_tail(state: NodeState, link: Link, tail: LogTail) -> None:

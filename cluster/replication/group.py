@@ -67,6 +67,8 @@ class Group:
     """The link on which the leader's probe arrived."""
     can_catch_up: bool = False
     """At the last probe, the leader's log continued the applied entries of this copy."""
+    is_contradicted: bool = False
+    """At the last probe, the leader's log lacked committed entries of this copy."""
     snapshot_term: int = 0
     """The term of the leader whose snapshot this process has last installed."""
     matched: Link | None = None
@@ -111,6 +113,7 @@ class Group:
 
     def use_log(self, log: GroupLog, *, has_copy: bool) -> None:
         self.is_damaged &= log is self.log
+        self.is_contradicted &= log is self.log
         self.log, self.has_copy = log, has_copy
         self.slots, self.next = SlotSet(log.slots), log.last + 1
         self.configure()

@@ -34,6 +34,8 @@ from tests.harness.simulated_server import SimulatedServer, line
 THIRDS = {1: "0-5460", 2: "5461-10922", 3: "10923-16383"}
 _STEP_S = 0.05
 _PATIENCE_S = 30
+#: The files of a server, the records of its groups in the journal, and its boot id.
+_Disk = tuple[CrashableFileSystem, dict[int, Any], int]
 
 
 def key_in(slots: range, prefix: str = "k") -> str:
@@ -224,7 +226,7 @@ class JoinedServers:
         self.delayed: set[tuple[int, int]] = set()
         self.latency: Callable[[], float] | None = None
         self.wakeup = Wakeup()
-        self._disks: dict[int, tuple[CrashableFileSystem, dict[int, Any], int]] = {}
+        self._disks: dict[int, _Disk] = {}
 
     def __getitem__(self, number: int) -> JoinedServer:
         return self.running[number]
@@ -273,6 +275,15 @@ class JoinedServers:
         server.is_killed = True
         server.scope.cancel()
         self.disconnect(number)
+
+    def back_up(self, number: int) -> _Disk:
+        """Returns a snapshot of a running server's disk."""
+        server = self[number]
+        return server.files.process_clone(), dict(server.cluster.saved_groups), server.boot
+
+    def restore(self, number: int, backup: _Disk) -> None:
+        """Replaces the disk of a server that is down."""
+        self._disks[number] = backup
 
     async def stop(self, number: int) -> None:
         """Stops a server gracefully, with the steps of `app`."""

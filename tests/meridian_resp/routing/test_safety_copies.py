@@ -1,4 +1,4 @@
-"""A restored node saves its keys before it drops partitions that have moved away."""
+"""After a restore of older copies, a node saves its keys before it discards any."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from storage.keys import is_system_key, user_key_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
-from tests.harness.joined_servers import JoinedServers
+from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow
 from tests.sim.replication.maps import Maps
 from tests.storage.test_engine import running, versions
@@ -68,11 +68,13 @@ async def test_the_keys_are_saved(
         assert keys_of(engine) == STORED
 
 
+@pytest.mark.parametrize("change", ["move", "split"])
 async def test_a_node_that_was_only_down_saves_nothing(
-    servers: JoinedServers, autojump_clock: Clock
+    change: str, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    await miss(servers, "move", is_restored=False)
+    maps = await miss(servers, change, is_restored=False)
     await servers.start(3)
+    await follow(servers, maps)
     assert not servers[3].files.subdirectories
 
 
@@ -121,3 +123,51 @@ async def test_another_directory_with_the_same_name_is_not_taken_for_the_copy(
         async with running(copy.crash_clone(Random(0), "dropped")) as engine:
             saved.append(keys_of(engine))
     assert saved == [set(), STORED]
+
+
+async def restore_majority(servers: JoinedServers, *, later_writes: int = 0) -> None:
+    """Sets servers 1 and 2 back to before a write to each partition. Server 3 stays down."""
+    maps = await fill(servers)
+    backups = {number: servers.back_up(number) for number in (1, 2)}
+    await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in KEYS.values()])
+    await follow(servers, maps)
+    for number in (1, 2, 3):
+        servers.kill(number)
+    for number, backup in backups.items():
+        servers.restore(number, backup)
+        await servers.start(number)
+    await follow(servers, maps)
+    for _ in range(later_writes):
+        assert await servers.ask(1, f"SET {MANY[0]} 2") == "OK"
+
+
+@pytest.mark.parametrize("later_writes", [0, 5])
+async def test_an_intact_node_saves_the_writes_that_restored_leaders_lack(
+    later_writes: int,
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    await restore_majority(servers, later_writes=later_writes)
+    await servers.start(3)
+    await servers.settle()
+    assert keys_of(servers[3].engine) == set(MANY)
+    assert "committed writes that the leaders of these slots lack" in caplog.text
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == {*MANY, *KEYS.values()}
+
+
+async def test_an_intact_node_takes_no_snapshot_until_it_has_saved_its_writes(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    await restore_majority(servers)
+    await servers.start(3, is_confirmed=False)
+    servers[3].files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
+    servers[3].cluster.set_map(servers.map)
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    assert keys_of(servers[3].engine) == {*MANY, *KEYS.values()}
+    assert "No space left" in caplog.text
+    servers[3].files.on_call = None
+    await servers.settle()
+    assert len(servers[3].files.subdirectories) == 1
