@@ -9,6 +9,7 @@ contains the change, so that the client's next command sees it.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Collection, Iterable
 from random import Random
@@ -49,6 +50,11 @@ _VOTER_HINTS_MAX: Final = 16
 _TIMED_OUT: Final = RequestRefused(
     "ERR The change may have been made (no leader of the metadata log answered in time)",
     is_unknown=True,
+)
+_OLD_LOG: Final = (
+    "This data directory is an older copy, from a time when this node was the only voter. The node"
+    " drops its metadata log. Unless you have accepted this copy, stop the node and run"
+    " `meridian-ctl recover --accept-old-copy {node}` on another one"
 )
 _OTHER_HISTORY: Final = (
     "Node {node} leads the metadata log, but has another history of this cluster: it lacks entries"
@@ -313,6 +319,7 @@ class MetadataLog:
             for outcome in outcomes:
                 self._on_outcome(outcome, group.raft.leader, now)
             if self._leads_old_log(group):
+                self._outbox.log(logging.ERROR, _OLD_LOG.format(node=self._node))
                 self._drop_group()
             elif not self._track_leadership(group, now) and not outcomes:
                 break
@@ -435,6 +442,7 @@ class MetadataLog:
             group = self._open_group(DurableGroup(current.cluster, hard_state=vote), now)
         flaw = group.receive(source, message, now)
         if flaw == OTHER_HISTORY and self._is_overtaken(group):
+            self._outbox.log(logging.ERROR, _OLD_LOG.format(node=self._node))
             # The leader may count on entries that this node has acknowledged. A higher term makes
             # it start again.
             self._drop_group(HardState(group.raft.term + 1))
