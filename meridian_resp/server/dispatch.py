@@ -162,17 +162,14 @@ class Dispatcher:
     ) -> int:
         """Executes commands[at:end] in order; returns the index of the next command.
 
-        Stops early if the session closes, is blocked or must wait, has large replies, or has too
-        many pending requests to other nodes. Also stops after a slow command that ends later than
-        `until_s`. Never raises an exception because of client input.
+        Stops early if the session closes or must wait, has large replies or too many forwarded
+        requests, or if a slow command ends after `until_s`. Client input never makes it raise.
         """
         context = self._context
-        context.session = session
-        context.database = session.database
+        context.session, context.database = session, session.database
         state = self._keyspace.state
         pending = state.pending
-        append = session.replies.ready.append
-        touched = self._touched
+        append, touched = session.replies.ready.append, self._touched
         table = session.plain if session.is_plain and self._conditions.is_plain else _NO_TABLE
         runnable: Runnable | None = None
         big_bytes = 0
@@ -188,11 +185,7 @@ class Dispatcher:
                 is_plain = session.is_plain and self._conditions.is_plain
                 table = session.plain if is_plain else _NO_TABLE
                 big_bytes += _big_bytes(session.replies.ready)
-                if (
-                    big_bytes > TURN_OUTPUT_BYTES_MAX
-                    or state.long_bytes > TICK_BATCH_BYTES_MAX
-                    or self._monotonic() > until_s
-                ):
+                if big_bytes > TURN_OUTPUT_BYTES_MAX or self._is_tick_full(until_s):
                     break
                 continue
             at += 1
@@ -224,6 +217,12 @@ class Dispatcher:
         if runnable is not None:
             session.last_command = runnable.name
         return at
+
+    def _is_tick_full(self, until_s: float) -> bool:
+        if self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX:
+            return True
+        # While a script runs there is no next turn, and SCRIPT KILL may be among the rest.
+        return not self._conditions.is_busy and self._monotonic() > until_s
 
     def _after_write(self, session: Session, at: int, end: int) -> int:
         """Serves blocked clients; returns `end`, or `at` to end the turn after large writes."""
