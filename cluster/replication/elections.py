@@ -54,8 +54,10 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
         return group.is_source and not group.target.is_frozen
     if group.end > (log.last_term, log.last):
         return False
-    # A removed voter may be the only node that has the entry which removes it.
+    # A removed voter may be the only node that has the entry which removes it. If the others were
+    # restored, that can even be a committed entry.
     is_needed = group.configuration_index > log.applied or group.quorum.has_lost_majority
+    is_needed |= group.target.has_restored_voter and state.name in group.target.reported
     return is_needed or state.name in group.replicas
 
 

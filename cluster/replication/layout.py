@@ -29,6 +29,8 @@ class Target:
     """All voters were lost. The copies must not change until the map has chosen one."""
     is_unconfirmed: bool = False
     """A switchover was taken back, and a leader with an older map might still carry it out."""
+    has_restored_voter: bool = False
+    """One of the reported voters was once restored from an older copy."""
 
 
 class Layout:
@@ -57,7 +59,8 @@ class Layout:
         self.orphans = frozenset([partition.number for partition in cluster_map.orphans()])
         copies = cluster_map.copies
         self._unconfirmed = SlotSet.union(cluster_map.taken_back.values())
-        self._basis = self.removed, home, copies, self._unconfirmed
+        self._restored = {node for node, other in cluster_map.members.items() if other.set_backs}
+        self._basis = self.removed, home, copies, self._unconfirmed, self._restored
         self.remote_nodes = tuple(
             str(node)
             for node, other in cluster_map.members.items()
@@ -99,6 +102,7 @@ class Layout:
             remote,
             is_frozen=number in self.orphans,
             is_unconfirmed=bool(self._unconfirmed & partition.slots),
+            has_restored_voter=not self._restored.isdisjoint(partition.voters),
         )
 
     def wanted_slots(self, number: int, slots: SlotSet) -> SlotSet:

@@ -240,6 +240,30 @@ def test_one_old_copy_of_two_voters_does_not_wait_for_a_remote_copy() -> None:
     assert script.read(max(maps.newest.partitions[1].slots), b"k") == b"2"
 
 
+@pytest.mark.parametrize(("old", "voters"), [("CAB", "ABD"), ("CAB", "ADE"), ("CA", "AD")])
+def test_a_former_voter_leads_if_only_it_has_an_unreported_move(old: str, voters: str) -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCDE"}, [old]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1", need=len(old))
+    backups = {name: script.back_up(name) for name in "ABDE"}
+    for name in backups:
+        script.start(name)
+    assert script.is_healed()
+    script.write(b"2", need=len(old))
+    maps.withholds_moves = True
+    maps.move(1, voters)
+    maps.do_duties({})
+    assert script.run_ticks(until=lambda: script.leader() in tuple(voters))
+    for name in backups:
+        script.stop(name)
+    script.run_ticks()
+    maps.withholds_moves = False
+    for name, backup in backups.items():
+        restore(script, name, backup)
+    assert script.is_healed(), script.find_difference()
+    assert script.values() == [{b"k": b"2"}] * len(voters)
+
+
 @pytest.mark.parametrize("voters", ["BD", "D"], ids=["with older records", "without a copy"])
 def test_a_leader_keeps_split_off_slots_until_their_voters_have_its_records(voters: str) -> None:
     """Only A has the last write. It has missed the split, and gets no remainder."""
