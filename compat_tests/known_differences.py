@@ -352,6 +352,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "some of them.",
     ),
     KnownDifference(
+        "script-tail-calls",
+        "return f(...) in a script, where f is redis.call under another name",
+        "an error of the command names this line",
+        "names it after `local f = redis.call` if f is only ever called; otherwise, in code from "
+        "loadstring, or if the script uses `redis` as a value, it names the calling line or none",
+        "redis.call is a Lua function that checks the size of its arguments, and Lua drops the "
+        "line of a tail call to such a function.",
+    ),
+    KnownDifference(
         "script-effects",
         "redis.set_repl, TIME in a script",
         "chooses which writes are replicated; TIME goes on",

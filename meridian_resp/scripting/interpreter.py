@@ -25,6 +25,7 @@ from meridian_resp.scripting.conversions import (
     estimate_memory,
     value_of,
 )
+from meridian_resp.scripting.tail_calls import without_tail_calls
 from meridian_resp.session.reply_limit import is_refused_in_script
 
 logger = logging.getLogger(__name__)
@@ -174,6 +175,7 @@ class Interpreter:
         return self._lua.table_from(
             {
                 b"call": self._call,
+                b"check_copies": self._check_copies,
                 b"error_text": self._error_text,
                 b"interrupt": self._interrupt,
                 b"log": self._log,
@@ -208,7 +210,7 @@ class Interpreter:
     def compile(self, source: bytes) -> object:
         """Compiles a script to a function. Raises CompileError."""
         self._make_room(2 * len(source))
-        result = self._compile(source)
+        result = self._compile(without_tail_calls(source))
         if result.__class__ is tuple:
             raise CompileError(result[1].decode("utf-8", "surrogateescape"))
         return result
@@ -217,7 +219,7 @@ class Interpreter:
         """Runs the code of a library. Raises CompileError or Failure."""
         self._make_room(2 * len(source))
         try:
-            result = self._load_library(source)
+            result = self._load_library(without_tail_calls(source))
             self._require_room()
         except (self._lupa.LuaMemoryError, Raised):
             self.is_exhausted = True
@@ -302,6 +304,12 @@ class Interpreter:
         """Ends the script unless Python can safely pass `size` bytes to Lua."""
         lua = self._lua
         if lua.get_memory_used() + size > self._memory_until:
+            self._lift_limit()
+            raise Raised(OUT_OF_MEMORY, is_final=True)
+
+    def _check_copies(self, size: int) -> None:
+        """Ends the script unless Lua may pass strings with `size` bytes in total to Python."""
+        if size > self._memory_until:
             self._lift_limit()
             raise Raised(OUT_OF_MEMORY, is_final=True)
 

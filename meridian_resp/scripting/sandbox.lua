@@ -3,9 +3,8 @@
 -- Scripts have an environment of their own. Its tables are proxies, because Lua 5.1 has no
 -- read-only tables. The real globals are not reachable from a script.
 --
--- redis.call is a C function that calls Python: the error of a Lua function would not name the line
--- of `return redis.call(...)`, since Lua replaces the frame of the caller. If Python raises, Lua gets
--- an object instead of a message. So whatever can catch an error passes it through `translated`.
+-- If Python raises, Lua gets an object instead of a message. So whatever can catch an error passes
+-- it through `translated`.
 --
 -- A script that must stop could catch that error, too. So from then on every line of it raises the
 -- error again (`on_hook`).
@@ -358,13 +357,15 @@ local threads = copied(coroutine)
 -- A short coroutine ends before its hook is called, so their number counts, too.
 local THREADS_PER_CHECK = 16
 local thread_count = 0
+-- The C functions behind wrappers. As in Redis, a coroutine cannot start with one.
+local wrapped = {}
 
 function threads.create(f)
   thread_count = thread_count + 1
   if thread_count % THREADS_PER_CHECK == 0 then
     on_hook('count')
   end
-  local thread = create(f)
+  local thread = create(wrapped[f] or f)
   sethook(thread, on_hook, '', INSTRUCTIONS)
   return thread
 end
@@ -441,8 +442,37 @@ end
 
 -- --- redis ---
 
+-- Python gets a copy of each argument, even if all are the same string. A few copies are harmless,
+-- so the usual calls skip the check.
+local UNCHECKED_ARGUMENTS_MAX = 6
+
+local function check_size(...)
+  local arguments, size = {...}, 0
+  for place = 1, select('#', ...) do
+    local argument = arguments[place]
+    if type(argument) == 'string' then
+      size = size + #argument
+    end
+  end
+  host.check_copies(size)
+end
+
+-- See tail_calls.py for the line that an error of such a function names.
+local function with_size_check(f)
+  local function wrapper(...)
+    if select('#', ...) > UNCHECKED_ARGUMENTS_MAX then
+      check_size(...)
+    end
+    return f(...)
+  end
+  wrapped[wrapper] = f
+  return wrapper
+end
+
+local call = with_size_check(host.call)
+
 local redis = {
-  call = host.call,
+  call = call,
   REDIS_VERSION = version, REDIS_VERSION_NUM = version_number,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
@@ -456,7 +486,7 @@ local function reply_or_error(is_good, ...)
 end
 
 function redis.pcall(...)
-  return reply_or_error(pcall(host.call, ...))
+  return reply_or_error(pcall(call, ...))
 end
 
 -- Up to the first zero byte, like texts in C.
@@ -556,7 +586,7 @@ end
 function redis.debug()
 end
 
-redis.acl_check_cmd = host.may_call
+redis.acl_check_cmd = with_size_check(host.may_call)
 
 -- --- the environment ---
 

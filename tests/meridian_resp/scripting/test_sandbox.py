@@ -77,3 +77,44 @@ def test_an_error_names_no_place_outside_the_script(script: str) -> None:
 def test_a_long_text_does_not_hang_a_library(condition: str) -> None:
     server = SimulatedServer().open()
     assert server.ask(server.connect(), request("EVAL", f"return {condition}", 0)) == b":1\r\n"
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "\nreturn redis.call('no')",
+        "\nreturn redis.call()",
+        "\nreturn redis['call']('no')",
+        "\nreturn redis.acl_check_cmd('no')",
+        "\nreturn redis.call('no', 1, 2, 3, 4, 5, 6, 7, 8, 9)",
+        "return -- it's a comment\nredis . call 'no'",
+        "local function f()\nreturn redis.call('no') end\nf()",
+        "local rcall = redis.call\nreturn rcall('no')",
+        "local redis = redis local c = redis.call;\nreturn c('no')",
+        "local s = '\\'' .. [=[ ]] \" ]=] --[[\n' ]] return redis.call('no')",
+    ],
+)
+def test_the_error_of_a_returned_call_names_its_line(script: str) -> None:
+    server = SimulatedServer().open()
+    reply = server.ask(server.connect(), request("EVAL", script, 0))
+    assert reply.endswith(b" on @user_script:2.\r\n")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return #'return redis.call()' - 17",
+        "return #[[return redis.call()]] - 17",
+        "return redis.call('incr', 'a') + 1",
+        "local function f() return redis.call('echo', 'a)'):byte(1, 2) end return #{f()}",
+        "local c = redis.call local function f(c) return c({1, 1}) end return #{f(unpack)}",
+        "local c = redis.call function c() return 1, 1 end "
+        "return #{(function() return c() end)()}",
+        "local redis = {call = unpack} return #{(function() return redis.call({1, 1}) end)()}",
+        "local function f(n) if n == 0 then return redis.call('incrby', 'a', 2) end "
+        "return f(n - 1) end return f(1e5)",
+    ],
+)
+def test_texts_and_other_tail_calls_keep_their_meaning(script: str) -> None:
+    server = SimulatedServer().open()
+    assert server.ask(server.connect(), request("EVAL", script, 0)) == b":2\r\n"

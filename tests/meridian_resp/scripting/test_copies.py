@@ -1,0 +1,66 @@
+"""A script cannot make Python keep many copies of a string that Lua has only once."""
+
+from __future__ import annotations
+
+import tracemalloc
+from collections.abc import Iterator
+
+import pytest
+
+from meridian_resp.scripting import interpreter
+from tests.harness.simulated_server import SimulatedServer, request
+
+LIMIT = 8 << 20
+ENDED = b"The script exceeds the memory limit of scripts"
+#: `s` has 1 MB, and `t` has it 100 times.
+REPEATED = "local s, t = ('x'):rep(1e6), {} for i = 1, 100 do t[i] = s end "
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedServer]:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", LIMIT)
+    server = SimulatedServer().open()
+    assert evaluate(server, "return 1") == b":1\r\n"
+    tracemalloc.start()
+    yield server
+    tracemalloc.stop()
+
+
+def evaluate(server: SimulatedServer, script: str, *arguments: str) -> bytes:
+    return server.ask(server.connect(), request("EVAL", script, 0, *arguments))
+
+
+def peak_bytes() -> int:
+    return tracemalloc.get_traced_memory()[1]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "redis.call('exists', unpack(t))",
+        "redis.pcall('exists', unpack(t))",
+        "redis.acl_check_cmd('exists', unpack(t))",
+        "pcall(redis.call, 'exists', unpack(t))",
+        "coroutine.resume(coroutine.create(function() redis.call('exists', unpack(t)) end))",
+        f"redis.call('exists'{', s' * 100})",
+        f"redis.call('exists'{', nil' * 20}, unpack(t))",
+        "pcall(function() select = nil end) redis.call('exists', unpack(t))",
+        "pcall(function() getmetatable('').__len = os end) redis.call('exists', unpack(t))",
+    ],
+    ids=lambda call: call[:40],
+)
+def test_repeated_arguments_end_the_script(server: SimulatedServer, call: str) -> None:
+    assert ENDED in evaluate(server, f"{REPEATED} {call} return 1")
+    assert peak_bytes() < LIMIT
+    assert evaluate(server, "return redis.call('incr', 'a')") == b":1\r\n"
+
+
+def test_a_large_call_within_the_limit_works(server: SimulatedServer) -> None:
+    script = f"{REPEATED} return redis.call('rpush', 'a', 1, 2.5, unpack(t, 1, 8))"
+    assert evaluate(server, script) == b":10\r\n"
+
+
+def test_a_script_can_pass_all_its_arguments_to_a_command(server: SimulatedServer) -> None:
+    arguments = [letter * 1_000_000 for letter in "abcdefghij"]
+    script = "return redis.call('exists', unpack(ARGV))"
+    assert evaluate(server, script, *arguments) == b":0\r\n"
