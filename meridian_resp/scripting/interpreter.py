@@ -380,13 +380,20 @@ class Interpreter:
         return reason
 
     def _error_text(self, failure: BaseException) -> tuple[bytes, bool]:
-        """Returns the text of an exception of Python, and whether it ends the script."""
+        """Returns the text of an exception of Python, and whether it ends the script.
+
+        Empties the exception, because Lua keeps it until the next collection and does not count
+        its memory. The traceback refers to the arguments of the call.
+        """
+        if not isinstance(failure, (Raised, MemoryError)):
+            logger.error("Internal error in a function for scripts", exc_info=failure)
+        failure.__traceback__ = failure.__context__ = None
         if isinstance(failure, Raised):
-            return failure.text, failure.is_final
+            text, failure.text, failure.args = failure.text, b"", ()
+            return text, failure.is_final
         if isinstance(failure, MemoryError):
             self._lift_limit()
             return OUT_OF_MEMORY, True
-        logger.error("Internal error in a function for scripts", exc_info=failure)
         return b"ERR internal error (%b)" % type(failure).__name__.encode(), False
 
     def _sha1hex(self, text: bytes) -> bytes:

@@ -64,3 +64,16 @@ def test_a_script_can_pass_all_its_arguments_to_a_command(server: SimulatedServe
     arguments = [letter * 1_000_000 for letter in "abcdefghij"]
     script = "return redis.call('exists', unpack(ARGV))"
     assert evaluate(server, script, *arguments) == b":0\r\n"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "redis.pcall('incr', s, s)",
+        "t[i] = coroutine.create(function() redis.call('incr', s, s) end) coroutine.resume(t[i])",
+        "xpcall(function() redis.acl_check_cmd('no', s) end, type)",
+    ],
+)
+def test_caught_errors_do_not_keep_their_arguments(server: SimulatedServer, body: str) -> None:
+    assert evaluate(server, f"{REPEATED} for i = 1, 100 do {body} end return 1") == b":1\r\n"
+    assert peak_bytes() < LIMIT
