@@ -14,6 +14,10 @@ local CHUNK_NAME = '@user_function'
 -- The functions of the library that is being loaded: in order, and by name.
 local registered, named
 
+-- Python keeps a copy of each name and description, even if all are the same string.
+local EXTRA_TEXT_BYTES_MAX = 2^20
+local text_bytes_left
+
 local function check(value, text)
   return value or error({err = 'ERR ' .. text}, 0)
 end
@@ -93,6 +97,8 @@ return function(environment, globals, redis, protect, compiled, run)
         .. 'one character long'
     )
     check(not named[name], 'Function already exists in the library')
+    text_bytes_left = text_bytes_left - #name - #(found.description or '')
+    check(text_bytes_left >= 0, 'Names and descriptions exceed the code by more than 1 MB')
     -- It is run like a script, but gets its keys and arguments as parameters.
     function found.callback()
       local keys, arguments = globals.KEYS, globals.ARGV
@@ -114,6 +120,7 @@ return function(environment, globals, redis, protect, compiled, run)
       return nil, message
     end
     local functions = {}
+    text_bytes_left = #source + EXTRA_TEXT_BYTES_MAX
     registered, named, getmetatable(environment).__index = functions, {}, while_loading
     local reply, is_counted = run(function() code() end, 2)
     registered, named, getmetatable(environment).__index = nil, nil, globals

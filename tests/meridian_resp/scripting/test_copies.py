@@ -77,3 +77,15 @@ def test_a_script_can_pass_all_its_arguments_to_a_command(server: SimulatedServe
 def test_caught_errors_do_not_keep_their_arguments(server: SimulatedServer, body: str) -> None:
     assert evaluate(server, f"{REPEATED} for i = 1, 100 do {body} end return 1") == b":1\r\n"
     assert peak_bytes() < LIMIT
+
+
+def test_a_library_cannot_repeat_a_long_description(server: SimulatedServer) -> None:
+    code = """#!lua name=a
+    local s = ('x'):rep(5e5)
+    for i = 1, %d do
+      redis.register_function{function_name = 'f' .. i, callback = function() end, description = s}
+    end"""
+    client = server.connect()
+    assert b"descriptions" in server.ask(client, request("FUNCTION", "LOAD", code % 100))
+    assert peak_bytes() < LIMIT
+    assert server.ask(client, request("FUNCTION", "LOAD", code % 2)) == b"$1\r\na\r\n"
