@@ -47,6 +47,8 @@ _FREE_PLACES: Final = 8200
 _LONG_BYTES: Final = 1 << 16
 #: A script checks after this number of commands whether it must end.
 _CALLS_PER_CHECK: Final = 8
+#: Longer messages of `redis.log` are cut. Logging needs up to 16 times their size.
+_LOGGED_BYTES_MAX: Final = 1 << 20
 _BULK, _INTEGER, _MINUS, _LINE_FEED = b"$:-\n"
 _LEVELS: Final = (logging.DEBUG, logging.INFO, logging.INFO, logging.WARNING)
 _CHUNK_NAME: Final = b"@meridian"
@@ -401,7 +403,8 @@ class Interpreter:
         return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
     def _log(self, level: int, message: bytes) -> None:
-        scripts.log(_LEVELS[level], "%s", message.decode("utf-8", "backslashreplace"))
+        text = message[:_LOGGED_BYTES_MAX].decode("utf-8", "backslashreplace")
+        scripts.log(_LEVELS[level], "%s", text)
 
 
 def _refuse_attribute(owner: object, name: object, is_setting: bool) -> NoReturn:

@@ -89,3 +89,10 @@ def test_a_library_cannot_repeat_a_long_description(server: SimulatedServer) -> 
     assert b"descriptions" in server.ask(client, request("FUNCTION", "LOAD", code % 100))
     assert peak_bytes() < LIMIT
     assert server.ask(client, request("FUNCTION", "LOAD", code % 2)) == b"$1\r\na\r\n"
+
+
+def test_a_long_log_message_is_cut(
+    server: SimulatedServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    evaluate(server, "redis.log(redis.LOG_WARNING, ('x'):rep(2e6))")
+    assert len(caplog.messages[-1]) == 1 << 20
