@@ -6,6 +6,8 @@ The plain path of dispatch calls nothing here. Dispatch adds each command to `to
 
 from __future__ import annotations
 
+from typing import Final
+
 from meridian_resp.commands.server.monitor import format_monitor_line
 from meridian_resp.protocol.replies import error
 from meridian_resp.server.conditions import Conditions
@@ -17,6 +19,11 @@ from meridian_resp.session.replies import PushedMessage
 from meridian_resp.session.runnable import Runnable
 from meridian_resp.session.session import Session
 from meridian_resp.session.slow_log import SlowLog, redacted
+
+#: Limits the MONITOR lines of the scripts of one tick. Beyond it, monitors are disconnected.
+MONITORED_BYTES_MAX: Final = 128 << 20
+#: A byte of an argument needs up to this many in a MONITOR line.
+_ESCAPE_BYTES: Final = 4
 
 
 class Accounting:
@@ -33,6 +40,7 @@ class Accounting:
         self._slow_log = slow_log
         self._latency = latency
         self._output = output
+        self._monitored_bytes = 0
         #: Commands called in this tick, without duplicates. The list object never changes.
         self.touched: list[Runnable] = []
         #: Number of commands executed since the start.
@@ -74,10 +82,21 @@ class Accounting:
             self._latency.add(event, now_s, usec // 1000)
 
     def feed_monitors(self, session: Session, arguments: list[bytes]) -> None:
+        if not any(monitor.is_dirty for monitor in self._conditions.monitors):
+            self._monitored_bytes = 0  # the first line of this tick
+        is_in_script = self._context.script_client is not None
+        if is_in_script and (
+            self._monitored_bytes + _ESCAPE_BYTES * sum(map(len, arguments)) > MONITORED_BYTES_MAX
+        ):
+            for monitor in self._conditions.monitors:
+                self._output.close_later(monitor, "scripts have caused too much MONITOR output")
+            return
         now_s = self._context.now_ms / 1000
         index = session.database.index
         shown = self._shown(arguments)
         line = PushedMessage(format_monitor_line(now_s, index, session.address, shown))
+        if is_in_script:
+            self._monitored_bytes += len(line)
         for monitor in self._conditions.monitors:
             monitor.replies.ready.append(line)
             self._output.mark_dirty(monitor)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING
 
 from meridian_resp.errors import CommandError
@@ -14,21 +13,25 @@ from meridian_resp.session.slow_log import redacted
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
-_SPECIAL = re.compile(rb'[^ -~]|["\\]')
 _NAMED = {
-    b"\\": b"\\\\", b'"': b'\\"', b"\n": b"\\n", b"\r": b"\\r", b"\t": b"\\t", b"\a": b"\\a",
-    b"\b": b"\\b",
-}  # fmt: skip
-
-
-def _escape(match: re.Match[bytes]) -> bytes:
-    byte = match.group()
-    return _NAMED.get(byte) or b"\\x%02x" % byte[0]
+    "\\": "\\\\",
+    '"': '\\"',
+    "\n": "\\n",
+    "\r": "\\r",
+    "\t": "\\t",
+    "\a": "\\a",
+    "\b": "\\b",
+}
+#: The printable form of each byte. `re.sub` would need over 100 bytes of memory for each escape.
+_ESCAPES = [
+    _NAMED.get(chr(byte), chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}")
+    for byte in range(256)
+]
 
 
 def quote(argument: bytes) -> bytes:
     """An argument between quotes, printable, as redis-cli reads it back."""
-    return b'"%b"' % _SPECIAL.sub(_escape, argument)
+    return b'"%b"' % argument.decode("latin-1").translate(_ESCAPES).encode()
 
 
 def format_monitor_line(

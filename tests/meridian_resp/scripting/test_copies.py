@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from meridian_resp.scripting import interpreter
+from meridian_resp.server import accounting
 from tests.harness.simulated_server import SimulatedServer, request
 
 LIMIT = 8 << 20
@@ -96,3 +97,24 @@ def test_a_long_log_message_is_cut(
 ) -> None:
     evaluate(server, "redis.log(redis.LOG_WARNING, ('x'):rep(2e6))")
     assert len(caplog.messages[-1]) == 1 << 20
+
+
+def test_a_script_that_floods_a_monitor_disconnects_it(
+    server: SimulatedServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(accounting, "MONITORED_BYTES_MAX", 1 << 17)
+    monitor = server.connect()
+    server.ask(monitor, "MONITOR")
+    script = "local s = ('x'):rep(1e3) for i = 1, ARGV[1] do redis.call('echo', s) end return 1"
+    for _ in range(10):
+        evaluate(server, script, "20")
+        assert monitor.take().count(b'"echo"') == 20
+    assert evaluate(server, script, "10000") == b":1\r\n"
+    assert peak_bytes() < LIMIT
+    assert not server.node.conditions.monitors
+
+
+def test_a_binary_argument_for_a_monitor_needs_little_memory(server: SimulatedServer) -> None:
+    server.ask(server.connect(), "MONITOR")
+    evaluate(server, r"redis.call('exists', ('\255'):rep(2e5))")
+    assert peak_bytes() < LIMIT
