@@ -17,6 +17,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.routing.routing import common_slot
+from meridian_resp.scripting.interpreter import MEMORY_BYTES_MAX, OUT_OF_MEMORY, Raised
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys
 from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag
 from meridian_resp.session.runnable import AllowedCommands
@@ -42,6 +43,8 @@ WAITS: Final = "ERR This command must wait, which is not possible in a script"
 #: While `Conditions.is_plain` is true, the SLOWLOG threshold is at least this high. Scripts that
 #: take less time can then skip the SLOWLOG check.
 _SLOW_S: Final = 0.001
+#: Limits the keys that a script reads for a tracking client. None is evicted while it runs.
+TRACKED_BYTES_MAX: Final = MEMORY_BYTES_MAX
 
 
 class ScriptCalls:
@@ -168,7 +171,10 @@ class ScriptCalls:
         return self._encoded(runnable, arguments, outcome)
 
     def _call_checked(self, arguments: list[bytes]) -> bytes:
-        """Executes a command after all checks."""
+        """Executes a command after all checks. Raises Raised if the script must end."""
+        tracking = self._client.tracking
+        if tracking and tracking.reading_bytes > TRACKED_BYTES_MAX:
+            raise Raised(OUT_OF_MEMORY, is_final=True)
         try:
             runnable = self._dispatcher.find(arguments)
         except CommandError:
@@ -181,7 +187,6 @@ class ScriptCalls:
             self._run.has_written = True
         outcome = self._dispatcher.call(self._session, runnable, arguments)
         self._context.database = self._session.database
-        tracking = self._client.tracking
         if tracking and track_read(self._context, self._client, runnable.spec, arguments):
             declared = self._run.command[3 : 3 + self._run.key_count]  # as in Redis 7.0
             self._context.server.tracking.remember(tracking, declared)

@@ -90,6 +90,7 @@ class TrackingClient:
         is_caching_given: CLIENT CACHING applies to the next command or transaction.
         has_read: it may have cached a value since the last invalidation of all keys.
         reading: the tracked keys of the running command.
+        reading_bytes: an estimate of their memory.
         overtaken: those of them that were invalidated while the command was running.
         due: invalidations to send, each an encoded array of keys, or None for all keys.
         held: redirected invalidations that wait for the replies in `awaited`.
@@ -102,6 +103,7 @@ class TrackingClient:
     is_redirect_broken: bool = False
     has_read: bool = False
     reading: set[bytes] = attrs.Factory(set)
+    reading_bytes: int = 0
     overtaken: set[bytes] = attrs.Factory(set)
     due: list[bytes | None] = attrs.Factory(list)
     due_bytes: int = 0

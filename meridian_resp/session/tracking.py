@@ -39,7 +39,7 @@ BACKLOG_BYTES_MAX: Final = 32 << 20
 TABLE_BYTES_MAX: Final = 256 << 20
 #: Keys that a tick removes from a full or cleared table, besides as many as it has added.
 _EVICTIONS_MAX: Final = 500
-#: What a waiting invalidation counts besides its bytes.
+#: What a waiting invalidation or a key being read counts besides its bytes.
 _OVERHEAD_BYTES: Final = 64
 _INVALIDATE: Final = (bulk(b"invalidate"),)
 _MESSAGE: Final = (bulk(b"message"), bulk(b"__redis__:invalidate"))
@@ -133,7 +133,9 @@ class Tracking:
         client.has_read = True
         changes = self.changes.get(None)
         for key in keys:
-            client.reading.add(key)
+            if key not in client.reading:
+                client.reading.add(key)
+                client.reading_bytes += len(key) + _OVERHEAD_BYTES
             if not options.is_broadcast and self.table.add(key, identifier, self.clients):
                 self._added_count += 1
                 if changes is not None and key in changes.writers:
@@ -147,6 +149,7 @@ class Tracking:
         """
         overtaken = sorted(client.overtaken)
         client.reading.clear()
+        client.reading_bytes = 0
         client.overtaken.clear()
         for key in overtaken:
             self._queue(client, [key], bulks([key]))

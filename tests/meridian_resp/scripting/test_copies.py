@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from meridian_resp.scripting import interpreter
-from meridian_resp.server import accounting
+from meridian_resp.server import accounting, script_calls
 from tests.harness.simulated_server import SimulatedServer, request
 
 LIMIT = 8 << 20
@@ -118,3 +118,16 @@ def test_a_binary_argument_for_a_monitor_needs_little_memory(server: SimulatedSe
     server.ask(server.connect(), "MONITOR")
     evaluate(server, r"redis.call('exists', ('\255'):rep(2e5))")
     assert peak_bytes() < LIMIT
+
+
+@pytest.mark.parametrize("mode", ["", "BCAST"])
+def test_tracked_keys_count_as_memory_of_the_script(
+    server: SimulatedServer, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    monkeypatch.setattr(script_calls, "TRACKED_BYTES_MAX", 1 << 20)
+    client = server.connect()
+    server.ask(client, f"CLIENT TRACKING ON {mode}".strip())
+    script = "local s = ('x'):rep(1e4) for i = 1, 2000 do redis.pcall('get', s .. i % ARGV[1]) end"
+    assert ENDED in server.ask(client, request("EVAL", script, 0, 2000))
+    assert peak_bytes() < LIMIT
+    assert server.ask(client, request("EVAL", script, 0, 50)) == b"$-1\r\n"
