@@ -24,6 +24,9 @@ from meridian_resp.session.slow_log import SlowLog, redacted
 MONITORED_BYTES_MAX: Final = 128 << 20
 #: A byte of an argument needs up to this many in a MONITOR line.
 _ESCAPE_BYTES: Final = 4
+#: Scripts can invent error codes. Further or longer ones count as ERR.
+_CODES_MAX: Final = 128
+_CODE_LENGTH_MAX: Final = 64
 
 
 class Accounting:
@@ -66,7 +69,10 @@ class Accounting:
     def count_error(self, text: str) -> bytes:
         """Counts an error for INFO errorstats; returns the error reply."""
         code = text.split(" ", 1)[0]
-        self.errors_by_code[code] = self.errors_by_code.get(code, 0) + 1
+        counts = self.errors_by_code
+        if code not in counts and (len(counts) >= _CODES_MAX or len(code) > _CODE_LENGTH_MAX):
+            code = "ERR"
+        counts[code] = counts.get(code, 0) + 1
         return error(text)
 
     def report_slow(

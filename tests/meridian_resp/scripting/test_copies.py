@@ -131,3 +131,11 @@ def test_tracked_keys_count_as_memory_of_the_script(
     assert ENDED in server.ask(client, request("EVAL", script, 0, 2000))
     assert peak_bytes() < LIMIT
     assert server.ask(client, request("EVAL", script, 0, 50)) == b"$-1\r\n"
+
+
+def test_the_error_codes_of_scripts_do_not_pile_up(server: SimulatedServer) -> None:
+    for code in ["X" * 1000, *map(str, range(200)), "0"]:
+        evaluate(server, "return {err = ARGV[1] .. ' text'}", code)
+    counts = server.node.accounting.errors_by_code
+    assert (len(counts), sum(counts.values()), counts["0"]) == (128, 202, 2)
+    assert max(map(len, counts)) == 3
