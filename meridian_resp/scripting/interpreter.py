@@ -43,6 +43,8 @@ _PASSED_DIRECTLY_MAX: Final = 50
 #: Slots of the Lua registry that are allocated in advance. Each argument of a call to Python may
 #: need one, and Lua passes at most 8000 arguments.
 _FREE_PLACES: Final = 8200
+#: Stack space for several copies of 8000 arguments.
+_ARGUMENTS_BYTES: Final = 1 << 20
 #: Arguments and replies up to this size always fit into the reserve, and need no memory check.
 _LONG_BYTES: Final = 1 << 16
 #: A script checks after this number of commands whether it must end.
@@ -183,6 +185,7 @@ class Interpreter:
                 b"log": self._log,
                 b"may_call": self._may_call,
                 b"out_of_memory": OUT_OF_MEMORY,
+                b"require_stack_room": self._require_stack_room,
                 b"seed": lambda: self._seed,
                 b"set_protocol": self._host.set_protocol,
                 b"sha1hex": self._sha1hex,
@@ -308,6 +311,12 @@ class Interpreter:
         if lua.get_memory_used() + size > self._memory_until:
             self._lift_limit()
             raise Raised(OUT_OF_MEMORY, is_final=True)
+
+    def _require_stack_room(self) -> None:
+        """Ends the script unless the stack of any coroutine can double. One stack may be nearly
+        all the memory in use.
+        """
+        self._require_room(self._lua.get_memory_used() + _ARGUMENTS_BYTES - _RESERVE_BYTES)
 
     def _check_copies(self, size: int) -> None:
         """Ends the script unless Lua may pass strings with `size` bytes in total to Python."""

@@ -352,6 +352,17 @@ local function resumed(thread, is_good, ...)
   return false, caught((...))
 end
 
+-- Lua 5.1 ends the process if it gets no memory for the arguments on the stack of a coroutine. A
+-- suspended one always has room for this many.
+local FREE_SLOTS = 16
+
+local function checked_resume(thread, ...)
+  if select('#', ...) > FREE_SLOTS or status(thread) ~= 'suspended' then
+    host.require_stack_room()
+  end
+  return resumed(thread, resume(thread, ...))
+end
+
 local threads = copied(coroutine)
 
 -- A short coroutine ends before its hook is called, so their number counts, too.
@@ -374,7 +385,7 @@ function threads.resume(thread, ...)
   if type(thread) ~= 'thread' then
     error("bad argument #1 to 'resume' (coroutine expected)", 2)
   end
-  return resumed(thread, resume(thread, ...))
+  return checked_resume(thread, ...)
 end
 
 local function wrap_results(is_good, ...)
@@ -387,7 +398,7 @@ end
 function threads.wrap(f)
   local thread = threads.create(f)
   return function(...)
-    return wrap_results(resumed(thread, resume(thread, ...)))
+    return wrap_results(checked_resume(thread, ...))
   end
 end
 

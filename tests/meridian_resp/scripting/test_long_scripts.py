@@ -44,6 +44,12 @@ HUNGRY = {
     "arguments": "redis.call('set', 'a', ('x'):rep(2e8) .. ('y'):rep(2e8))",
     "xpcall": "xpcall(function() local s = 'x' while true do s = s .. s end end, tostring)",
     "json": "local s = '1' while true do s = cjson.encode({s, s}) end",
+    "resume": "local t, s = {}, ('x'):rep(7900) "
+    "for i = 1, 4000 do t[i] = coroutine.create(function() coroutine.yield() end) end "
+    "for i = 1, 4000 do coroutine.resume(t[i], s:byte(1, -1)) end",
+    "wrap": "local t, s = {}, ('x'):rep(7900) "
+    "for i = 1, 4000 do t[i] = coroutine.wrap(function() coroutine.yield() end) end "
+    "for i = 1, 4000 do t[i](s:byte(1, -1)) end",
 }
 
 
