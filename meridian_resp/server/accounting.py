@@ -20,7 +20,7 @@ from meridian_resp.session.runnable import Runnable
 from meridian_resp.session.session import Session
 from meridian_resp.session.slow_log import SlowLog, redacted
 
-#: Limits the MONITOR lines of the scripts of one tick. Beyond it, monitors are disconnected.
+#: A monitor is disconnected if a script would raise its unsent output above this.
 MONITORED_BYTES_MAX: Final = 128 << 20
 #: A byte of an argument needs up to this many in a MONITOR line.
 _ESCAPE_BYTES: Final = 4
@@ -89,13 +89,12 @@ class Accounting:
 
     def feed_monitors(self, session: Session, arguments: list[bytes]) -> None:
         if not any(monitor.is_dirty for monitor in self._conditions.monitors):
-            self._monitored_bytes = 0  # the first line of this tick
+            self._monitored_bytes = 0  # earlier lines are sent, or count in `replies.size`
         is_in_script = self._context.script_client is not None
-        if is_in_script and (
-            self._monitored_bytes + _ESCAPE_BYTES * sum(map(len, arguments)) > MONITORED_BYTES_MAX
-        ):
-            for monitor in self._conditions.monitors:
-                self._output.close_later(monitor, "scripts have caused too much MONITOR output")
+        if is_in_script:
+            self._close_flooded_monitors(_ESCAPE_BYTES * sum(map(len, arguments)))
+        monitors = [monitor for monitor in self._conditions.monitors if not monitor.is_gone]
+        if not monitors:
             return
         now_s = self._context.now_ms / 1000
         index = session.database.index
@@ -103,9 +102,14 @@ class Accounting:
         line = PushedMessage(format_monitor_line(now_s, index, session.address, shown))
         if is_in_script:
             self._monitored_bytes += len(line)
-        for monitor in self._conditions.monitors:
+        for monitor in monitors:
             monitor.replies.ready.append(line)
             self._output.mark_dirty(monitor)
+
+    def _close_flooded_monitors(self, line_bytes: int) -> None:
+        for monitor in self._conditions.monitors:
+            if monitor.replies.size + self._monitored_bytes + line_bytes > MONITORED_BYTES_MAX:
+                self._output.close_later(monitor, "scripts have caused too much MONITOR output")
 
     def _shown(self, arguments: list[bytes]) -> list[bytes]:
         """Removes the passwords of a renamed command, which `redacted` cannot recognize."""

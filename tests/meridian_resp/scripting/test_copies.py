@@ -114,6 +114,16 @@ def test_a_script_that_floods_a_monitor_disconnects_it(
     assert not server.node.conditions.monitors
 
 
+def test_unread_lines_of_a_monitor_count(
+    server: SimulatedServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(accounting, "MONITORED_BYTES_MAX", 1 << 17)
+    server.ask(server.connect(), "MONITOR")
+    for _ in range(30):
+        evaluate(server, "redis.call('echo', ('x'):rep(1e4))")
+    assert not server.node.conditions.monitors
+
+
 def test_a_binary_argument_for_a_monitor_needs_little_memory(server: SimulatedServer) -> None:
     server.ask(server.connect(), "MONITOR")
     evaluate(server, r"redis.call('exists', ('\255'):rep(2e5))")
