@@ -353,10 +353,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "script-tail-calls",
-        "return f(...) in a script, where f is redis.call under another name",
+        "return redis.call(...) in a script",
         "an error of the command names this line",
-        "names it after `local f = redis.call` if f is only ever called; otherwise, in code from "
-        "loadstring, or if the script uses `redis` as a value, it names the calling line or none",
+        "names the calling line or none in code from loadstring, in a script above 256 KB or one "
+        "that uses `redis` as a value, and for an alias that is reassigned or passed on",
         "redis.call is a Lua function that checks the size of its arguments, and Lua drops the "
         "line of a tail call to such a function.",
     ),

@@ -35,10 +35,14 @@ _PARENTHESIS: Final = re.compile(
 _SUFFIX: Final = re.compile(rb"\s*+[:.(\[]")
 _BRACES: Final = bytes.maketrans(b"{}", b"()")
 _RETURN: Final = b"return"
+#: The search blocks the server for about 0.3 s per MB, so longer code is left as it is.
+_SOURCE_BYTES_MAX: Final = 1 << 18
 
 
 def without_tail_calls(source: bytes) -> bytes:
     """Returns equivalent code, with the same line numbers, that has no tail calls of commands."""
+    if len(source) > _SOURCE_BYTES_MAX:
+        return source
     code = _masked(source)
     aliases = {found[1] for found in _ALIAS.finditer(code) if found[1]}
     for found in _BINDING.finditer(_ALIAS.sub(b";", code)):
