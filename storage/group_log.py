@@ -4,6 +4,9 @@ The entries of all groups are in the write-ahead log. Memory contains only the e
 applied yet (`waiting`) and the first index of each term. This is enough to compare two logs,
 because logs with the same term at an index are equal up to it.
 
+Only nodes that were restored from older copies can use a term twice. To detect that, a log also
+keeps the version of each term's first write. Versions come from the clock, so they then differ.
+
     start                applied          last
       |  in the backlog     |   waiting     |
 """
@@ -62,6 +65,7 @@ class GroupLog:
     __slots__ = (
         "_configurations",
         "_counts",
+        "_first_writes",
         "_indexes",
         "_terms",
         "applied",
@@ -98,6 +102,9 @@ class GroupLog:
         self._counts = COUNTS.pack(*state.counts)
         self._indexes = [index for index, _ in state.terms]
         self._terms = [term for _, term in state.terms]
+        known = dict(state.first_writes)
+        #: A version for each term; 0 before its first write, None if that is not known.
+        self._first_writes = [known.get(term) for term in self._terms]
         #: The configuration as of `applied`, all later ones, and possibly earlier ones.
         self._configurations = [state.configuration]
 
@@ -114,6 +121,7 @@ class GroupLog:
             applied=self.applied,
             terms=tuple(zip(self._indexes[:count], self._terms[:count], strict=True)),
             offset=self.offset,
+            first_writes=self.first_writes(len(self._terms)),
         )
 
     @property
@@ -145,9 +153,12 @@ class GroupLog:
         if term != self.last_term:
             self._indexes.append(index)
             self._terms.append(term)
+            self._first_writes.append(0)
             self.last_term = term
         if kind != _EFFECTS:
             self._note_change(kind, index, entry)
+        elif self._first_writes[-1] == 0:
+            self._first_writes[-1] = self.version
         self.last = index
         self.waiting.append(entry)
         self.waiting_bytes += len(entry)
@@ -225,6 +236,7 @@ class GroupLog:
         while self._indexes[-1] >= index:
             self._indexes.pop()
             self._terms.pop()
+            self._first_writes.pop()
         while self._configurations[-1][0] >= index:
             self._configurations.pop()
         self.last, self.last_term = index - 1, self._terms[-1]
@@ -238,7 +250,7 @@ class GroupLog:
         """Must be called when the entries up to `index` can no longer be read."""
         assert self.start <= index <= self.applied, (self.start, index, self.applied)
         position = bisect_right(self._indexes, index) - 1
-        del self._indexes[:position], self._terms[:position]
+        del self._indexes[:position], self._terms[:position], self._first_writes[:position]
         self._indexes[0] = self.start = index
 
     def term_at(self, index: int) -> int:
@@ -249,6 +261,34 @@ class GroupLog:
     def terms(self, count_max: int) -> list[tuple[int, int]]:
         """Returns (first index, term) for each of the newest `count_max` terms."""
         return list(zip(self._indexes[-count_max:], self._terms[-count_max:], strict=True))
+
+    def first_writes(self, count_max: int) -> tuple[tuple[int, int], ...]:
+        """Returns (term, version of its first write) for the newest terms, where it is known.
+
+        The version is 0 before the first write. It stays if that write is replaced.
+        """
+        pairs = zip(self._terms[-count_max:], self._first_writes[-count_max:], strict=True)
+        return tuple([(term, version) for term, version in pairs if version is not None])
+
+    def find_fork(
+        self, terms: Sequence[tuple[int, int]], first_writes: Sequence[tuple[int, int]]
+    ) -> int | None:
+        """Returns where the first term begins that had another leader in the other log.
+
+        Such a term begins at another index there, or has another first write. The first term of
+        each log may have begun before the index that the log gives for it.
+        """
+        starts, versions = {term: index for index, term in terms}, dict(first_writes)
+        own = zip(self._indexes, self._terms, self._first_writes, strict=True)
+        for index, term, version in own:
+            if term not in starts:
+                continue
+            begins_later = index > max(starts[term], self.start)
+            begins_earlier = starts[term] > max(index, terms[0][0])
+            is_rewritten = version and versions.get(term, 0) not in (0, version)
+            if begins_later or begins_earlier or is_rewritten:
+                return index
+        return None
 
     def find_match(self, terms: Sequence[tuple[int, int]], last: int) -> int | None:
         """Returns the last index up to which both logs are equal.
@@ -284,6 +324,7 @@ class GroupLog:
         assert self._indexes == sorted(set(self._indexes))
         assert self._terms == sorted(set(self._terms))
         assert self.last_term == self._terms[-1]
+        assert len(self._first_writes) == len(self._terms)
         assert self._configurations[0][0] <= self.applied
         assert self._configurations[-1][0] <= self.last
         for index, entry in enumerate(self.waiting, self.applied + 1):

@@ -21,6 +21,7 @@ from storage.keys import SLOT_COUNT, KeyRange, slot_range
 GroupNumber = Annotated[int, Meta(ge=0, lt=1 << 31)]
 Term = Annotated[int, Meta(ge=0, lt=1 << 31)]
 Index = Annotated[int, Meta(ge=0, lt=1 << 62)]
+Version = Annotated[int, Meta(ge=0)]
 #: (first, last) of each range of slots; sorted, and with gaps between them.
 Slots = tuple[tuple[int, int], ...]
 #: The slots in which each keyspace id is in use. After a split, partitions share an id until one
@@ -36,11 +37,12 @@ class GroupState(msgspec.Struct, frozen=True, array_like=True):
     counts: KeyCounts = KeyCounts(0, 0, 0)
     is_estimate: bool = False
     configuration: tuple[Index, bytes] = (0, b"")
-    version: Annotated[int, Meta(ge=0)] = 0
+    version: Version = 0
     applied: Index = 0
     terms: tuple[tuple[Index, Term], ...] = ((0, 0),)
     """(index, term) where each term begins; the first one is where the log starts."""
     offset: Index = 0
+    first_writes: tuple[tuple[Term, Version], ...] = ()
 
     def __post_init__(self) -> None:
         _check_slots(self.slots)

@@ -50,7 +50,8 @@ def send_probes(state: NodeState, link: Link) -> None:
         link.probes[number] = state.tick
         link.probed_at[number] = now
         terms = log.terms(options.probe_terms_max)
-        link.messages.append(Probe(number, group.term, terms, log.last, state.tick))
+        writes = log.first_writes(options.probe_terms_max)
+        link.messages.append(Probe(number, group.term, terms, log.last, state.tick, writes))
 
 
 def take_match(state: NodeState, link: Link, match: Match) -> None:
@@ -189,11 +190,15 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     group.probed_by, group.is_released = link, False
     state.commits.pop(group, None)
     log = group.log
-    index = log.find_match(probe.terms, probe.last) if group.has_copy else None
+    fork = log.find_fork(probe.terms, probe.first_writes)
+    last = probe.last if fork is None else min(probe.last, fork - 1)
+    index = log.find_match(probe.terms, last) if group.has_copy else None
     if log.last_term == 0 < log.last and group.snapshot_term != probe.term:
         index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
-    group.is_contradicted = not group.can_catch_up and _lacks_applied_entries(probe, log)
+    group.is_contradicted = not group.can_catch_up and (
+        (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
+    )
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
         if group.is_damaged:

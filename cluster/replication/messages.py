@@ -11,7 +11,7 @@ from typing import Union
 
 import msgspec
 
-from storage.group_state import GroupNumber, GroupState, Index, Term
+from storage.group_state import GroupNumber, GroupState, Index, Term, Version
 
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -89,6 +89,8 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     last: Index
     tick: Index
     """Returned in the answer, so that the leader knows which probe it belongs to."""
+    first_writes: tuple[tuple[Term, Version], ...] = ()
+    """As in `GroupLog`. Earlier builds send none."""
 
 
 class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):

@@ -1,13 +1,17 @@
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 
-from storage.entry_format import EntryKind, encode_empty, encode_entry
+from storage.entry_format import EntryKind, encode_effects, encode_empty, encode_entry
 from storage.group_log import GroupLog
 from storage.group_state import decode_state, encode_state
 
 TERMS = st.lists(st.integers(1, 5), max_size=12).map(sorted)
+#: (term, version); version 0 stands for an entry that is not a write.
+Entries = list[tuple[int, int]]
 
 
 def log_of(terms: list[int], applied: int = 0) -> GroupLog:
@@ -48,6 +52,57 @@ def test_the_match_of_two_logs(one: list[int], other: list[int], start: int) -> 
     assert match == (matches[-1] if matches else None)
 
 
+def add_entries(log: GroupLog, entries: Entries) -> GroupLog:
+    """Adds and applies the entries that the log lacks."""
+    for index, (term, version) in enumerate(entries[log.last :], log.last + 1):
+        write = encode_effects(1, term, index, version, [(b"k", b"v")], ())
+        log.add(write if version else encode_empty(1, term, index, 0))
+    log.take(log.last)
+    return log
+
+
+def find_fork(own: GroupLog, other: GroupLog) -> int | None:
+    return own.find_fork(other.terms(100), other.first_writes(100))
+
+
+def restarted(log: GroupLog) -> GroupLog:
+    return GroupLog(1, decode_state(encode_state(log.state())))
+
+
+@given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 9)), max_size=12), st.data())
+def test_copies_of_one_history_have_no_fork(entries: Entries, data: st.DataObject) -> None:
+    """The copies lag, are trimmed, and restart from the states of this and an earlier build."""
+    entries.sort(key=lambda entry: entry[0])
+    logs = []
+    for _ in range(2):
+        log = add_entries(GroupLog(1), entries[: data.draw(st.integers(0, len(entries)))])
+        log.forget(data.draw(st.integers(0, log.last)))
+        fields = msgpack.decode(encode_state(log.state()))[: data.draw(st.sampled_from([9, 10]))]
+        log = GroupLog(1, decode_state(msgpack.encode(fields)))
+        logs.append(add_entries(log, entries[: data.draw(st.integers(0, len(entries)))]))
+    assert find_fork(*logs) is None
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "starts"),
+    [
+        ([(1, 5), (2, 0), (2, 6)], [(1, 5), (2, 0), (2, 7)], (2, 2)),
+        ([(1, 5), (2, 0), (2, 6), (3, 0)], [(1, 5), (2, 0), (2, 7), (3, 0)], (2, 2)),
+        ([(1, 5), (1, 6), (2, 0)], [(1, 5), (2, 0), (2, 7)], (3, 2)),
+    ],
+    ids=["another first write", "in an earlier term", "another start"],
+)
+def test_a_term_that_two_histories_have_used_is_found(
+    one: Entries, other: Entries, starts: tuple[int, int]
+) -> None:
+    """Each log restarts between the beginning of term 2 and its first write."""
+    first, second = (
+        restarted(add_entries(restarted(add_entries(GroupLog(1), entries[:2])), entries))
+        for entries in (one, other)
+    )
+    assert (find_fork(first, second), find_fork(second, first)) == starts
+
+
 @given(st.lists(st.booleans(), max_size=12), st.data())
 def test_the_newest_configuration_is_in_force(kinds: list[bool], data: st.DataObject) -> None:
     log = GroupLog(1)
@@ -61,9 +116,8 @@ def test_the_newest_configuration_is_in_force(kinds: list[bool], data: st.DataOb
         log.check_invariants()
     assert log.configuration == expected[-1]
     assert log.state().configuration == expected[log.applied]
-    restarted = GroupLog(1, decode_state(encode_state(log.state())))
-    restarted.check_invariants()
-    assert restarted.configuration == expected[log.applied]
+    restarted(log).check_invariants()
+    assert restarted(log).configuration == expected[log.applied]
     if log.last > log.applied:
         index = data.draw(st.integers(log.applied + 1, log.last))
         log.add(encode_empty(1, 2, index, 0))

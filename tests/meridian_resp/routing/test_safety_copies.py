@@ -25,6 +25,7 @@ from tests.storage.test_engine import running, versions
 
 UNFLUSHED = f"{{{TAG}}}unflushed"
 STORED = {*MANY, UNFLUSHED}
+LATER = [f"{{{key}}}later" for key in KEYS.values()]
 
 
 def keys_of(engine: Engine) -> set[str]:
@@ -125,10 +126,18 @@ async def test_another_directory_with_the_same_name_is_not_taken_for_the_copy(
     assert saved == [set(), STORED]
 
 
-async def restore_majority(servers: JoinedServers, *, later_writes: int = 0) -> None:
+async def restore_majority(
+    servers: JoinedServers, *, later_writes: int = 0, has_restarted: bool = False
+) -> None:
     """Sets servers 1 and 2 back to before a write to each partition. Server 3 stays down."""
     maps = await fill(servers)
     backups = {number: servers.back_up(number) for number in (1, 2)}
+    if has_restarted:  # both histories then begin with an election from the same term
+        for number in (1, 2, 3):
+            servers.kill(number)
+        for number in (1, 2, 3):
+            await servers.start(number)
+        await servers.settle()
     await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in KEYS.values()])
     await follow(servers, maps)
     for number in (1, 2, 3):
@@ -137,21 +146,23 @@ async def restore_majority(servers: JoinedServers, *, later_writes: int = 0) -> 
         servers.restore(number, backup)
         await servers.start(number)
     await follow(servers, maps)
-    for _ in range(later_writes):
-        assert await servers.ask(1, f"SET {MANY[0]} 2") == "OK"
+    for key in [*LATER] * later_writes:
+        assert await servers.ask(1, f"SET {key} 2") == "OK"
 
 
 @pytest.mark.parametrize("later_writes", [0, 5])
+@pytest.mark.parametrize("has_restarted", [False, True])
 async def test_an_intact_node_saves_the_writes_that_restored_leaders_lack(
     later_writes: int,
+    has_restarted: bool,
     servers: JoinedServers,
     autojump_clock: Clock,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    await restore_majority(servers, later_writes=later_writes)
+    await restore_majority(servers, later_writes=later_writes, has_restarted=has_restarted)
     await servers.start(3)
     await servers.settle()
-    assert keys_of(servers[3].engine) == set(MANY)
+    assert keys_of(servers[3].engine) == keys_of(servers[1].engine) == keys_of(servers[2].engine)
     assert "committed writes that the leaders of these slots lack" in caplog.text
     (copy,) = servers[3].files.subdirectories.values()
     async with running(copy.crash_clone(Random(0), "dropped")) as engine:

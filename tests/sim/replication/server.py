@@ -191,7 +191,8 @@ class Process:
         for number, cache in self.caches.items():
             if cache.effects:
                 group = self.core.groups[number]
-                writes.append(Write(group, 1, list(cache.effects.items()), [cache.counts]))
+                version = 1 + round(self.core.state.now * 1e6)
+                writes.append(Write(group, version, list(cache.effects.items()), [cache.counts]))
                 cache.effects = {}
         return writes
 
