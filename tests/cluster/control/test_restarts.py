@@ -398,6 +398,8 @@ def test_an_accepted_copy_of_a_former_sole_voter_joins_the_log_again(
         assert "older copy" in victim.stopped_for
     world.run(30.0)
     world.must(other, AcceptOldCopies((node,)))
+    lines: list[str] = []
+    world.network.print_line = lines.append
     world.world.start(victim)
     world.run(60.0)
     restart(world, victim)
@@ -406,6 +408,8 @@ def test_an_accepted_copy_of_a_former_sole_voter_joins_the_log_again(
     statuses = [machine.state.log.status for machine in world.machines]
     assert sorted(status.role for status in statuses) == ["follower", "follower", "leader"]
     assert len({(status.term, status.applied) for status in statuses}) == 1
+    (dropped,) = [line for line in lines if "drops its metadata log" in line]
+    assert f"--accept-old-copy {node}" in dropped
 
 
 def test_an_accepted_copy_from_a_discarded_history_stops() -> None:

@@ -182,3 +182,28 @@ async def test_an_intact_node_takes_no_snapshot_until_it_has_saved_its_writes(
     servers[3].files.on_call = None
     await servers.settle()
     assert len(servers[3].files.subdirectories) == 1
+
+
+async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    await restore_majority(servers)
+    await servers.start(3, is_confirmed=False)
+    servers[3].files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
+    maps = Maps.starting_with(servers.map)
+    await follow(servers, maps)
+    assert "committed writes that the leaders of these slots lack" in caplog.text
+    servers.kill(1)
+    servers.kill(2)
+    servers[3].files.on_call = None
+    maps.change(removed=(node_id(1), node_id(2)))
+    for number in maps.newest.partitions:
+        maps.move(number, [node_id(3)])
+    await follow(servers, maps)
+    for holder in (4, 3):  # the partition returns as a snapshot
+        maps.move(1, [node_id(holder)])
+        await follow(servers, maps)
+        await follow(servers, maps)
+        assert maps.newest.partitions[1].voters == (node_id(holder),)
+    assert keys_of(servers[3].engine) == {*MANY, *KEYS.values()}
+    assert not servers[3].files.subdirectories
