@@ -219,10 +219,12 @@ class Dispatcher:
         return at
 
     def _is_tick_full(self, until_s: float) -> bool:
-        if self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX:
-            return True
-        # While a script runs there is no next turn, and SCRIPT KILL may be among the rest.
-        return not self._conditions.is_busy and self._monotonic() > until_s
+        is_large = self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX
+        return is_large or self._monotonic() > until_s
+
+    @property
+    def is_script_busy(self) -> bool:
+        return self._conditions.is_busy
 
     def _after_write(self, session: Session, at: int, end: int) -> int:
         """Serves blocked clients; returns `end`, or `at` to end the turn after large writes."""

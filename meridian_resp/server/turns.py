@@ -179,6 +179,9 @@ class Turns:
         while done == part < end and not (session.must_stop or self.is_late()):
             part = min(end, done + _COMMANDS_PER_LOOK)
             done = self._dispatcher.run(session, commands, done, part, until_s)
+        # While a script runs there is no next turn, and SCRIPT KILL may be among the rest.
+        while done < count and self._dispatcher.is_script_busy and not session.must_stop:
+            done = self._dispatcher.run(session, commands, done, count, until_s)
         session.command_count += done - at
         if session.replies.ready:
             output.mark_dirty(session)

@@ -125,6 +125,23 @@ def test_a_script_that_has_written_is_not_killed() -> None:
     assert others.startswith(b"-UNKILLABLE")
 
 
+@pytest.mark.parametrize("count", [64, 600])
+def test_a_script_is_killed_from_the_end_of_a_long_pipeline(count: int) -> None:
+    server, pipeline = BusyServer(), count * line("GET a") + line("SCRIPT KILL")
+    server.busy_io.actions.append(lambda: server.other.send(pipeline))
+    reply, others = server.evaluate("for i = 1, 1e6 do end")
+    assert reply.startswith(KILLED)
+    assert others == count * BUSY + b"+OK\r\n"
+
+
+def test_a_pipeline_is_answered_while_a_script_has_written_much() -> None:
+    server, pipeline = BusyServer(after_write=True), line("GET a") + line("SCRIPT KILL")
+    server.busy_io.actions += [lambda: None] * 5 + [lambda: server.other.send(pipeline)]
+    writes = "for i = 1, 20 do redis.call('set', i, ('x'):rep(1e6)) end"
+    _, others = server.evaluate(f"{writes} for i = 1, 1e6 do end")
+    assert others.startswith(BUSY + b"-UNKILLABLE")
+
+
 def test_what_is_allowed_while_a_script_runs() -> None:
     server = BusyServer()
     meanwhile = ("HELLO 2", "MULTI", "SET a 1", "EXEC", "FUNCTION KILL", "SHUTDOWN", "SCRIPT KILL")
