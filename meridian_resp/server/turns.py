@@ -15,6 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.protocol.requests import ProtocolError
+from meridian_resp.server.dispatch import TURN_OUTPUT_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -179,9 +180,8 @@ class Turns:
         while done == part < end and not (session.must_stop or self.is_late()):
             part = min(end, done + _COMMANDS_PER_LOOK)
             done = self._dispatcher.run(session, commands, done, part, until_s)
-        # While a script runs there is no next turn, and SCRIPT KILL may be among the rest.
-        while done < count and self._dispatcher.is_script_busy and not session.must_stop:
-            done = self._dispatcher.run(session, commands, done, count, until_s)
+        if done < count and self._dispatcher.is_script_busy:
+            done = self._extend_turn(session, commands, done)
         session.command_count += done - at
         if session.replies.ready:
             output.mark_dirty(session)
@@ -197,6 +197,19 @@ class Turns:
             output.update_interest(session)
         if session.parser.buffered:
             self._end_input(session)
+
+    def _extend_turn(self, session: Session, commands: list[list[bytes]], at: int) -> int:
+        """Continues until the replies are large; returns the index of the next command.
+
+        While a script runs there is no next turn, and SCRIPT KILL may be among the rest.
+        """
+        ready, size, counted = session.replies.ready, 0, 0
+        while at < len(commands) and not session.must_stop:
+            size, counted = size + sum(map(len, ready[counted:])), len(ready)
+            if size > TURN_OUTPUT_BYTES_MAX:
+                break
+            at = self._dispatcher.run(session, commands, at, at + 1, self.started_s)
+        return at
 
     def queue_to_run(self, session: Session) -> None:
         """Gives a session with a backlog a turn in the next tick, or when it is released."""

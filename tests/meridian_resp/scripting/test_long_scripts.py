@@ -142,6 +142,16 @@ def test_a_pipeline_is_answered_while_a_script_has_written_much() -> None:
     assert others.startswith(BUSY + b"-UNKILLABLE")
 
 
+def test_a_pipeline_with_long_replies_waits_until_the_script_has_ended() -> None:
+    server = BusyServer()
+    code = "#!lua name=a\nredis.register_function('f', function() for i = 1, 1e6 do end end)"
+    server.ask(server.author, request("FUNCTION", "LOAD", code))
+    pipeline = 20 * line("FUNCTION STATS") + line("FUNCTION KILL")  # each repeats the argument
+    server.busy_io.actions.append(lambda: server.other.send(pipeline))
+    assert server.ask(server.author, request("FCALL", "f", 0, 300_000 * "x")) == b"$-1\r\n"
+    assert b"running_script" in server.other.take()
+
+
 def test_what_is_allowed_while_a_script_runs() -> None:
     server = BusyServer()
     meanwhile = ("HELLO 2", "MULTI", "SET a 1", "EXEC", "FUNCTION KILL", "SHUTDOWN", "SCRIPT KILL")
