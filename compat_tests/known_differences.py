@@ -356,7 +356,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "return redis.call(...) in a script",
         "an error of the command names this line",
         "names the calling line or none in code from loadstring, in a script above 256 KB or one "
-        "that uses `redis` as a value, and for an alias that is reassigned or passed on",
+        "that uses `redis` as a value, and for an alias other than a `local f = redis.call` "
+        "that is only ever called",
         "redis.call is a Lua function that checks the size of its arguments, and Lua drops the "
         "line of a tail call to such a function.",
     ),

@@ -4,8 +4,8 @@
 A tail call of a Lua function replaces the frame of the caller, so an error could not name its
 line. `return nil or redis.call(...)` has the same result, but is not a tail call.
 
-That form drops all results but the first, so it is used only for names that mean a function of
-`redis` in the whole source.
+That form drops all results but the first, so it is used only for `redis` and for aliases to which
+the source assigns nothing else. Scopes are ignored, so an alias must not hide a global function.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _SOURCE_BYTES_MAX: Final = 1 << 18
 
 
 def without_tail_calls(source: bytes) -> bytes:
-    """Returns equivalent code, with the same line numbers, that has no tail calls of commands."""
+    """Returns the code without tail calls of commands. The line numbers stay the same."""
     if len(source) > _SOURCE_BYTES_MAX:
         return source
     code = _masked(source)
