@@ -30,7 +30,7 @@ class Target:
     is_unconfirmed: bool = False
     """A switchover was taken back, and a leader with an older map might still carry it out."""
     has_restored_voter: bool = False
-    """One of the reported voters was once restored from an older copy."""
+    """One of the reported or wanted voters was once restored from an older copy."""
 
 
 class Layout:
@@ -102,7 +102,7 @@ class Layout:
             remote,
             is_frozen=number in self.orphans,
             is_unconfirmed=bool(self._unconfirmed & partition.slots),
-            has_restored_voter=not self._restored.isdisjoint(partition.voters),
+            has_restored_voter=not self._restored.isdisjoint(reported + wanted),
         )
 
     def wanted_slots(self, number: int, slots: SlotSet) -> SlotSet:

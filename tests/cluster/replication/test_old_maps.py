@@ -240,7 +240,9 @@ def test_one_old_copy_of_two_voters_does_not_wait_for_a_remote_copy() -> None:
     assert script.read(max(maps.newest.partitions[1].slots), b"k") == b"2"
 
 
-@pytest.mark.parametrize(("old", "voters"), [("CAB", "ABD"), ("CAB", "ADE"), ("CA", "AD")])
+@pytest.mark.parametrize(
+    ("old", "voters"), [("CAB", "ABD"), ("CAB", "ADE"), ("CA", "AD"), ("C", "D")]
+)
 def test_a_former_voter_leads_if_only_it_has_an_unreported_move(old: str, voters: str) -> None:
     maps = DatacenterMaps(datacenter_map({"dc1": "ABCDE"}, [old]))
     script = Script(maps=maps, power="many")
