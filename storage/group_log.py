@@ -5,7 +5,7 @@ applied yet (`waiting`) and the first index of each term. This is enough to comp
 because logs with the same term at an index are equal up to it.
 
 Only nodes that were restored from older copies can use a term twice. To detect that, a log also
-keeps the version of each term's first write. Versions come from the clock, so they then differ.
+keeps the index and version of each term's first write. Versions come from the clock.
 
     start                applied          last
       |  in the backlog     |   waiting     |
@@ -15,11 +15,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from itertools import islice
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
 from storage.entry_format import COUNTS, HEADER, HEADER_BYTES, EntryKind, KeyCounts
-from storage.group_state import GroupState, SplitPart, decode_split, share_counts
+from storage.group_state import FirstWrite, GroupState, SplitPart, decode_split, share_counts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -102,8 +102,8 @@ class GroupLog:
         self._counts = COUNTS.pack(*state.counts)
         self._indexes = [index for index, _ in state.terms]
         self._terms = [term for _, term in state.terms]
-        known = dict(state.first_writes)
-        #: A version for each term; 0 before its first write, None if that is not known.
+        known = {write.term: write for write in state.first_writes}
+        #: One for each term; None if the term began under an earlier build, or in another group.
         self._first_writes = [known.get(term) for term in self._terms]
         #: The configuration as of `applied`, all later ones, and possibly earlier ones.
         self._configurations = [state.configuration]
@@ -153,12 +153,12 @@ class GroupLog:
         if term != self.last_term:
             self._indexes.append(index)
             self._terms.append(term)
-            self._first_writes.append(0)
+            self._first_writes.append(FirstWrite(term))
             self.last_term = term
         if kind != _EFFECTS:
             self._note_change(kind, index, entry)
-        elif self._first_writes[-1] == 0:
-            self._first_writes[-1] = self.version
+        elif (write := self._first_writes[-1]) and not write.at:
+            self._first_writes[-1] = FirstWrite(term, index, self.version)
         self.last = index
         self.waiting.append(entry)
         self.waiting_bytes += len(entry)
@@ -262,32 +262,31 @@ class GroupLog:
         """Returns (first index, term) for each of the newest `count_max` terms."""
         return list(zip(self._indexes[-count_max:], self._terms[-count_max:], strict=True))
 
-    def first_writes(self, count_max: int) -> tuple[tuple[int, int], ...]:
-        """Returns (term, version of its first write) for the newest terms, where it is known.
-
-        The version is 0 before the first write. It stays if that write is replaced.
-        """
-        pairs = zip(self._terms[-count_max:], self._first_writes[-count_max:], strict=True)
-        return tuple([(term, version) for term, version in pairs if version is not None])
+    def first_writes(self, count_max: int) -> tuple[FirstWrite, ...]:
+        """Returns the known ones of the newest terms, also if their entries were replaced."""
+        return tuple(filter(None, self._first_writes[-count_max:]))
 
     def find_fork(
-        self, terms: Sequence[tuple[int, int]], first_writes: Sequence[tuple[int, int]]
+        self, terms: Sequence[tuple[int, int]], last: int, first_writes: Sequence[FirstWrite]
     ) -> int | None:
         """Returns where the first term begins that had another leader in the other log.
 
-        Such a term begins at another index there, or has another first write. The first term of
-        each log may have begun before the index that the log gives for it.
+        Such a term begins at another index there, or one log has another entry in place of the
+        other's first write. The first term of a log may have begun before the index given for it.
         """
-        starts, versions = {term: index for index, term in terms}, dict(first_writes)
-        own = zip(self._indexes, self._terms, self._first_writes, strict=True)
-        for index, term, version in own:
-            if term not in starts:
+        spans, writes = _spans(terms, last), {write.term: write for write in first_writes}
+        own = _spans(self.terms(len(self._terms)), self.last)
+        for (term, span), write in zip(own.items(), self._first_writes, strict=True):
+            if (other := spans.get(term)) is None:
                 continue
-            begins_later = index > max(starts[term], self.start)
-            begins_earlier = starts[term] > max(index, terms[0][0])
-            is_rewritten = version and versions.get(term, 0) not in (0, version)
-            if begins_later or begins_earlier or is_rewritten:
-                return index
+            begins_later = span.start > max(other.start, self.start)
+            begins_earlier = other.start > max(span.start, terms[0][0])
+            if begins_later or begins_earlier:
+                return span.start
+            if write is None or (other_write := writes.get(term, write)) == write:
+                continue
+            if 0 < write.at < other.stop or 0 < other_write.at < span.stop:
+                return span.start
         return None
 
     def find_match(self, terms: Sequence[tuple[int, int]], last: int) -> int | None:
@@ -330,3 +329,8 @@ class GroupLog:
         for index, entry in enumerate(self.waiting, self.applied + 1):
             _, _, group, term, at, _ = _unpack(entry)
             assert (group, term, at) == (self.group, self.term_at(index), index)
+
+
+def _spans(terms: Sequence[tuple[int, int]], last: int) -> dict[int, range]:
+    """Returns the indexes of each term of a log."""
+    return {term: range(at, end) for (at, term), (end, _) in pairwise([*terms, (last + 1, 0)])}

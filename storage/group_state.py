@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -29,6 +29,15 @@ Slots = tuple[tuple[int, int], ...]
 LiveKeyspaces = dict[int, Slots]
 
 
+class FirstWrite(NamedTuple):
+    """The first entry with effects that the leader of a term has created."""
+
+    term: Term
+    at: Index = 0
+    """0 if the log has had none so far."""
+    version: Version = 0
+
+
 class GroupState(msgspec.Struct, frozen=True, array_like=True):
     """The metadata of a log as of `applied`. The attributes are those of `GroupLog`."""
 
@@ -42,7 +51,7 @@ class GroupState(msgspec.Struct, frozen=True, array_like=True):
     terms: tuple[tuple[Index, Term], ...] = ((0, 0),)
     """(index, term) where each term begins; the first one is where the log starts."""
     offset: Index = 0
-    first_writes: tuple[tuple[Term, Version], ...] = ()
+    first_writes: tuple[FirstWrite, ...] = ()
 
     def __post_init__(self) -> None:
         _check_slots(self.slots)

@@ -190,7 +190,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     group.probed_by, group.is_released = link, False
     state.commits.pop(group, None)
     log = group.log
-    fork = log.find_fork(probe.terms, probe.first_writes)
+    fork = log.find_fork(probe.terms, probe.last, probe.first_writes)
     last = probe.last if fork is None else min(probe.last, fork - 1)
     index = log.find_match(probe.terms, last) if group.has_copy else None
     if log.last_term == 0 < log.last and group.snapshot_term != probe.term:

@@ -11,7 +11,7 @@ from typing import Union
 
 import msgspec
 
-from storage.group_state import GroupNumber, GroupState, Index, Term, Version
+from storage.group_state import FirstWrite, GroupNumber, GroupState, Index, Term
 
 
 class Replicate(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -89,7 +89,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     last: Index
     tick: Index
     """Returned in the answer, so that the leader knows which probe it belongs to."""
-    first_writes: tuple[tuple[Term, Version], ...] = ()
+    first_writes: tuple[FirstWrite, ...] = ()
     """As in `GroupLog`. Earlier builds send none."""
 
 

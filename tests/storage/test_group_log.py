@@ -62,7 +62,7 @@ def add_entries(log: GroupLog, entries: Entries) -> GroupLog:
 
 
 def find_fork(own: GroupLog, other: GroupLog) -> int | None:
-    return own.find_fork(other.terms(100), other.first_writes(100))
+    return own.find_fork(other.terms(100), other.last, other.first_writes(100))
 
 
 def restarted(log: GroupLog) -> GroupLog:
@@ -89,8 +89,9 @@ def test_copies_of_one_history_have_no_fork(entries: Entries, data: st.DataObjec
         ([(1, 5), (2, 0), (2, 6)], [(1, 5), (2, 0), (2, 7)], (2, 2)),
         ([(1, 5), (2, 0), (2, 6), (3, 0)], [(1, 5), (2, 0), (2, 7), (3, 0)], (2, 2)),
         ([(1, 5), (1, 6), (2, 0)], [(1, 5), (2, 0), (2, 7)], (3, 2)),
+        ([(1, 5), (2, 0), (2, 6)], [(1, 5), (2, 0), (2, 0)], (2, 2)),
     ],
-    ids=["another first write", "in an earlier term", "another start"],
+    ids=["another first write", "in an earlier term", "another start", "a move and no write"],
 )
 def test_a_term_that_two_histories_have_used_is_found(
     one: Entries, other: Entries, starts: tuple[int, int]
