@@ -2,10 +2,11 @@
 
 `redis.call` is a Lua function here, because it must check its arguments before Python copies them.
 A tail call of a Lua function replaces the frame of the caller, so an error could not name its
-line. `return nil or redis.call(...)` has the same result, but is not a tail call.
+line. The call therefore becomes the argument of a function that returns its arguments. This gives
+the same results for any function, so it is harmless that the search ignores scopes.
 
-That form drops all results but the first, so it is used only for `redis` and for aliases to which
-the source assigns nothing else. Scopes are ignored, so an alias must not hide a global function.
+Other tail calls must stay, because scripts may use them for deep recursion. So only calls of
+`redis` are changed, and calls of aliases to which the source assigns nothing else.
 """
 
 from __future__ import annotations
@@ -31,10 +32,9 @@ _BINDING: Final = re.compile(rb"\bfunction\s++(\w++)|(?<![\w.])(\w++)(?!\s*+[.(\
 _PARENTHESIS: Final = re.compile(
     rb"[()]|\breturn\s++(?:%b|redis\s*+\[[^\[\]]*+\]|(\w++))\s*+\(" % _FUNCTION
 )
-#: Continues an expression after a call, as in `redis.call(...):match(...)`.
-_SUFFIX: Final = re.compile(rb"\s*+[:.(\[]")
 _BRACES: Final = bytes.maketrans(b"{}", b"()")
 _RETURN: Final = b"return"
+_BEFORE_CALL: Final = b" (function(...) return ... end)("
 #: The search blocks the server for about 0.3 s per MB, so longer code is left as it is.
 _SOURCE_BYTES_MAX: Final = 1 << 18
 
@@ -51,8 +51,8 @@ def without_tail_calls(source: bytes) -> bytes:
             return source
         aliases.discard(name)
     result, start = bytearray(), 0
-    for end in sorted(_find_returns(code, aliases)):
-        result += source[start:end] + b" nil or"
+    for end, text in sorted(_find_insertions(code, aliases)):
+        result += source[start:end] + text
         start = end
     return bytes(result) + source[start:]
 
@@ -70,12 +70,13 @@ def _masked(source: bytes) -> bytes:
     return bytes(code).translate(_BRACES)
 
 
-def _find_returns(code: bytes, aliases: set[bytes]) -> Iterator[int]:
-    """Yields the offset after each `return` whose value is a call of a command."""
-    opened: list[int] = []  # for each open parenthesis, that offset or 0
+def _find_insertions(code: bytes, aliases: set[bytes]) -> Iterator[tuple[int, bytes]]:
+    """Yields the texts that go around each returned call of a command, with their offsets."""
+    opened: list[int] = []  # for each open parenthesis, the offset after such a `return`, or 0
     for found in _PARENTHESIS.finditer(code):
         if found[0] != b")":
             is_command = found[0] != b"(" and (found[1] is None or found[1] in aliases)
             opened.append(found.start() + len(_RETURN) if is_command else 0)
-        elif opened and (offset := opened.pop()) and not _SUFFIX.match(code, found.end()):
-            yield offset
+        elif opened and (offset := opened.pop()):
+            yield offset, _BEFORE_CALL
+            yield found.end(), b")"

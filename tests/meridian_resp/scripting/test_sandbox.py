@@ -89,6 +89,8 @@ def test_a_long_text_does_not_hang_a_library(condition: str) -> None:
         "\nreturn redis.call('no', 1, 2, 3, 4, 5, 6, 7, 8, 9)",
         "return -- it's a comment\nredis . call 'no'",
         "local function f()\nreturn redis.call('no') end\nf()",
+        "local function f()\nreturn redis.call('no'):len() end\nf()",
+        "return redis.call('echo', (function()\nreturn redis.call('no') end)())",
         "local rcall = redis.call\nreturn rcall('no')",
         "local redis = redis local c = redis.call;\nreturn c('no')",
         "local s = '\\'' .. [=[ ]] \" ]=] --[[\n' ]] return redis.call('no')",
@@ -110,6 +112,8 @@ def test_the_error_of_a_returned_call_names_its_line(script: str) -> None:
         "local c = redis.call local function f(c) return c({1, 1}) end return #{f(unpack)}",
         "local c = redis.call function c() return 1, 1 end "
         "return #{(function() return c() end)()}",
+        "do local unpack = redis.call end return #{(function() return unpack({1, 1}) end)()}",
+        "return select('#', 1, 1, (function() return redis['debug']() end)())",
         "local redis = {call = unpack} return #{(function() return redis.call({1, 1}) end)()}",
         "local function f(n) if n == 0 then return redis.call('incrby', 'a', 2) end "
         "return f(n - 1) end return f(1e5)",
