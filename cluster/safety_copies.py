@@ -2,8 +2,8 @@
 
 That happens after directories were restored from older copies, in two ways:
 
-* A restored node drops partitions that have moved away. Their present voters may have been
-  restored too, from before the move.
+* A node that was restored or down drops partitions that have moved away. Their present voters may
+  have been restored from before the move.
 * Restored nodes elect a leader that lacks acknowledged writes, and its snapshots replace the
   copies of an intact node.
 
@@ -19,8 +19,7 @@ from glob import glob
 from typing import TYPE_CHECKING, Final
 
 from cluster.errors import ClusterStopped, SafetyCopyError
-from cluster.identity import NodeId
-from cluster.replication.layout import Layout
+from cluster.replication.layout import Layout, digest_restores
 from cluster.slots import SlotSet
 from storage.errors import StorageError
 from storage.filenames import CURRENT
@@ -34,6 +33,10 @@ logger = logging.getLogger(__name__)
 
 _PREFIX: Final = "safety-copy-"
 _ADVICE: Final = 'Before you remove it, read "Safety copies" in docs/cluster.md'
+_MOVED: Final = (
+    "Nodes were restored from older copies, and these slots of this directory have moved or"
+    " split: %s"
+)
 _CONTRADICTED: Final = (
     "This node has committed writes that the leaders of these slots lack: %s. Other nodes were"
     " restored from older copies, or have lost data. This node makes a safety copy before it takes"
@@ -52,13 +55,13 @@ def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Eng
     slots = _find_moved_slots(state, cluster_map)
     if not slots:
         return
-    logger.warning("These slots of the restored directory have moved or split since: %s", slots)
+    logger.warning(_MOVED, slots)
     try:
         _save(engine)
     except SafetyCopyError as failure:
         raise ClusterStopped(
-            f"this restored directory may have the last copy of some keys, and {failure}."
-            " Then start again"
+            "nodes were restored from older copies, so this directory may have the last copy of"
+            f" some keys, and {failure}. Then start again"
         ) from None
 
 
@@ -125,14 +128,20 @@ def _save(engine: Engine) -> None:
 
 
 def _find_moved_slots(state: NodeState, cluster_map: ClusterMap) -> SlotSet:
-    """Returns no slots unless this is the first map that shows the restore of this node."""
-    member = cluster_map.members.get(NodeId(state.name))
-    if member is None or member.set_backs <= (state.layout.set_backs if state.layout else 0):
+    """Returns no slots unless this is the first map that shows this node a restore."""
+    before, restores = state.layout, digest_restores(cluster_map)
+    if restores in (0, before and before.restores) or state.name not in cluster_map.members:
         return SlotSet()
     layout = Layout(cluster_map, state.name)
-    records = [record for record in state.records.values() if record.cluster == layout.cluster]
-    if any(record.set_backs >= member.set_backs for record in records):
+    if any((r.cluster, r.restores) == (layout.cluster, restores) for r in state.records.values()):
         return SlotSet()
+    slots = _find_unlisted_slots(state, layout)
+    if before is not None and layout.has_restored_others(before):
+        slots -= _find_unlisted_slots(state, before)  # an intact node takes part in these moves
+    return slots
+
+
+def _find_unlisted_slots(state: NodeState, layout: Layout) -> SlotSet:
     moved = []
     for number, log in state.store.logs.items():
         target, slots = layout.target(number), SlotSet(log.slots)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Mapping
 
 import attrs
@@ -33,6 +34,12 @@ class Target:
     """One of the reported or wanted voters was once restored from an older copy."""
 
 
+def digest_restores(cluster_map: ClusterMap) -> int:
+    """Returns a number that changes when an older copy is accepted; 0 if no member is one."""
+    counts = [f"{node}:{m.set_backs}" for node, m in cluster_map.members.items() if m.set_backs]
+    return zlib.crc32(" ".join(counts).encode())
+
+
 class Layout:
     """A cluster map, prepared for one node.
 
@@ -43,6 +50,7 @@ class Layout:
         continued: the partitions for which a failover has just chosen this node's copy.
         remote_nodes: the members that have remote copies.
         set_backs: how often the node's data directory was restored from an older copy.
+        restores: the result of `digest_restores`.
     """
 
     def __init__(self, cluster_map: ClusterMap, name: str) -> None:
@@ -53,6 +61,7 @@ class Layout:
         self.removed = frozenset(map(str, cluster_map.removed))
         member = cluster_map.members.get(NodeId(name))
         self.set_backs = 0 if member is None else member.set_backs
+        self.restores = digest_restores(cluster_map)
         self.own: list[MapPartition] = []
         self._children: dict[int, list[MapPartition]] = {}
         home = cluster_map.home_datacenter
@@ -85,6 +94,12 @@ class Layout:
     def is_comparable(self, other: Layout) -> bool:
         """Whether a partition that is the same in both maps has the same target."""
         return self._basis == other._basis
+
+    def has_restored_others(self, before: Layout | None) -> bool:
+        """Whether the restored members have changed since an earlier map, but not this node."""
+        if before is None:
+            return False
+        return self.restores != before.restores and self.set_backs == before.set_backs
 
     def target(self, number: int) -> Target:
         partition = self.partitions.get(number)

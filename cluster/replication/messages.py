@@ -268,6 +268,8 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     """As in `Group`."""
     set_backs: int = 0
     """As in `Layout`. If the map has a higher number, this record is from a restored old copy."""
+    restores: int = 0
+    """As in `Layout`. If no record has the map's number, this node has missed a restore."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.

@@ -176,6 +176,9 @@ class Replicator:
         assert state.layout is None or state.layout.cluster == layout.cluster
         is_comparable = state.layout is not None and state.layout.is_comparable(layout)
         before = state.layout.partitions if state.layout and is_comparable else {}
+        if layout.has_restored_others(state.layout):
+            for group in state.copies.values():
+                state.save(group)  # or the next start would take the restore for a missed one
         state.now, state.layout, self._adopted = now, layout, adopted
         for number, group in state.groups.items():
             if number in before and before[number] is layout.partitions.get(number):

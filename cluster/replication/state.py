@@ -258,10 +258,15 @@ class NodeState:
 
     def record(self, group: Group, *, is_clean: bool) -> JournalRecord:
         assert self.layout is not None
-        boot = RECOVERING if group.is_recovering else CLEAN if is_clean else self.boot
-        cluster = self.layout.cluster
         return JournalRecord(
-            group.number, group.term, group.vote, boot, cluster, group.floor, self.layout.set_backs
+            group.number,
+            group.term,
+            group.vote,
+            RECOVERING if group.is_recovering else CLEAN if is_clean else self.boot,
+            self.layout.cluster,
+            group.floor,
+            self.layout.set_backs,
+            self.layout.restores,
         )
 
     def save(self, group: Group) -> None:

@@ -105,9 +105,10 @@ def read_all(node: ClusterProcess) -> list[bytes]:
     return [node.ask(f"GET key:{number}") for number in range(KEYS)]
 
 
-def voting_slots(node: ClusterProcess) -> SlotSet:
-    own, partitions = document(node)["node"], document(node, "MAP")["partitions"]
-    return SlotSet.union(SlotSet.parse(p["slots"]) for p in partitions if own in p["voters"])
+def voting_slots(node: ClusterProcess, voter: str = "") -> SlotSet:
+    """Returns the slots of a voter in this node's map; by default, those of the node itself."""
+    voter, partitions = voter or document(node)["node"], document(node, "MAP")["partitions"]
+    return SlotSet.union(SlotSet.parse(p["slots"]) for p in partitions if voter in p["voters"])
 
 
 def served_slots(node: ClusterProcess) -> SlotSet:
@@ -274,6 +275,40 @@ def test_keys_of_a_moved_partition_return_from_a_safety_copy(
         assert ctl(new, "restore", "--skip-unserved", served) == 3
         assert ctl(new, "restore", "--slots", str(moved), saved) == 0
         assert read_all(new) == [b"2" if n in kept else b"1" for n in range(KEYS)]
+
+
+@pytest.mark.extended
+def test_a_node_that_was_down_saves_what_has_moved_to_restored_nodes(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 4, options=(*OPTIONS, "--cluster-node-timeout", "3000")) as nodes:
+        join(*nodes)
+        asked, down, restored = nodes[:3]
+        wait_settled(asked, 0)
+        down_id, restored_id = document(down)["node"], document(restored)["node"]
+        write_all(asked, "1")
+        restored.stop()
+        shutil.copytree(restored.directory, tmp_path / "backup")
+        restored.start()
+        wait_healthy(nodes)
+        write_all(asked, "2")
+        moved = voting_slots(down)
+        down.stop()
+        wait_until(lambda: ctl(asked, "drain", down_id) == 0, 60, "it drains", pause_s=1)
+        wait_until(lambda: not voting_slots(asked, down_id), 120, "all has moved", pause_s=1)
+        restored.kill()
+        shutil.rmtree(restored.directory)
+        shutil.move(tmp_path / "backup", restored.directory)
+        accept = "recover", "--yes", "--accept-old-copy", restored_id
+        wait_until(lambda: ctl(asked, *accept) == 0, 60, "the copy is accepted", pause_s=1)
+        down.start()
+        wait_until(lambda: any(down.directory.glob("safety-copy-*/CURRENT")), 60, "saved")
+
+    (copy,) = down.directory.glob("safety-copy-*")
+    shutil.copytree(copy, tmp_path / "rescue" / "n0")
+    with cluster_of(tmp_path / "rescue", 1, options=("--cluster-name", "rescue")) as (rescue,):
+        assert ctl(rescue, "form") == 0
+        wait_until(lambda: not moved - served_slots(rescue), 60, "the copy is served")
+        keys = [key for n in range(KEYS) if slot_of((key := f"key:{n}").encode()) in moved]
+        assert {rescue.ask(f"GET {key}") for key in keys} == {b"2"}
 
 
 def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:

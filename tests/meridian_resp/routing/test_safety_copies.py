@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Sequence
 from random import Random
 
 import pytest
@@ -32,8 +33,13 @@ def keys_of(engine: Engine) -> set[str]:
     return {user_key_of(key).decode() for key in versions(engine) if not is_system_key(key)}
 
 
-async def miss(servers: JoinedServers, change: str, *, is_restored: bool = True) -> Maps:
-    """Changes partition 1 while server 3 is down."""
+def accept(maps: Maps, *numbers: int) -> None:
+    for number in numbers:
+        maps.change(members=accept_old_copy(maps.newest, AcceptOldCopy(node_id(number))).members)
+
+
+async def miss(servers: JoinedServers, change: str, *, restored: Sequence[int] = (3,)) -> Maps:
+    """Changes partition 1 while server 3 is down, then accepts older copies of servers."""
     maps = await fill(servers)
     await servers.ask(1, f"CONSISTENCY ALL SET {UNFLUSHED} 1")
     await follow(servers, maps)  # the server logs that this write is committed
@@ -43,18 +49,22 @@ async def miss(servers: JoinedServers, change: str, *, is_restored: bool = True)
     elif change == "split":
         maps.split(1)
     await follow(servers, maps)
-    if is_restored:
-        maps.change(members=accept_old_copy(maps.newest, AcceptOldCopy(node_id(3))).members)
-        servers.set_map(maps.newest)
+    accept(maps, *restored)
+    servers.set_map(maps.newest)
     return maps
 
 
 @pytest.mark.parametrize("change", ["move", "split"])
 @pytest.mark.parametrize("is_map_late", [False, True])
+@pytest.mark.parametrize("restored", [(3,), (1, 2)], ids=["this node", "other nodes"])
 async def test_the_keys_are_saved(
-    change: str, is_map_late: bool, servers: JoinedServers, autojump_clock: Clock
+    change: str,
+    is_map_late: bool,
+    restored: Sequence[int],
+    servers: JoinedServers,
+    autojump_clock: Clock,
 ) -> None:
-    maps = await miss(servers, change)
+    maps = await miss(servers, change, restored=restored)
     await servers.start(3, is_confirmed=False)
     if is_map_late:
         servers.isolate(3)
@@ -73,17 +83,18 @@ async def test_the_keys_are_saved(
 async def test_a_node_that_was_only_down_saves_nothing(
     change: str, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    maps = await miss(servers, change, is_restored=False)
+    maps = await miss(servers, change, restored=())
     await servers.start(3)
     await follow(servers, maps)
     assert not servers[3].files.subdirectories
 
 
 @pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("restored", [3, 1])
 async def test_a_move_after_the_restore_saves_nothing(
-    is_down: bool, servers: JoinedServers, autojump_clock: Clock
+    is_down: bool, restored: int, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    maps = await miss(servers, "nothing")
+    maps = await miss(servers, "nothing", restored=[restored])
     await servers.start(3)
     await follow(servers, maps)
     if is_down:
@@ -95,10 +106,37 @@ async def test_a_move_after_the_restore_saves_nothing(
     assert not servers[3].files.subdirectories
 
 
-async def test_nothing_is_dropped_if_the_keys_cannot_be_saved(
+async def test_a_restore_during_a_move_saves_nothing_on_running_nodes(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    maps = await miss(servers, "move")
+    maps = await fill(servers)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    servers.set_map(maps.newest)
+    await trio.sleep(5)  # no report reaches the map, so server 4 has a copy but is not listed
+    assert keys_of(servers[4].engine) == set(MANY)
+    accept(maps, 2)
+    await follow(servers, maps)
+    assert not any(server.files.subdirectories for server in servers.running.values())
+
+
+async def test_a_running_node_remembers_a_restore(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await fill(servers)
+    accept(maps, 2)
+    await follow(servers, maps)
+    servers.kill(3)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    await servers.start(3)
+    assert not servers[3].files.subdirectories
+
+
+@pytest.mark.parametrize("restored", [3, 1])
+async def test_nothing_is_dropped_if_the_keys_cannot_be_saved(
+    restored: int, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await miss(servers, "move", restored=[restored])
     await servers.start(3, is_confirmed=False)
     servers[3].files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
     with pytest.raises(ClusterStopped, match="No space left"):
