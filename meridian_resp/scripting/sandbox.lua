@@ -28,8 +28,9 @@ end
 local real_globals = getfenv(0)
 local OWN_SOURCE = '@meridian'
 local OWN_PLACE = '^meridian:%d+: (.*)$'
--- Instructions between two questions whether the script must stop: about a millisecond.
-local INSTRUCTIONS = 100000
+-- Instructions between two checks whether the script must stop. One instruction can process a long
+-- string, so this is far below the 100,000 of Redis. It slows a loop of pure arithmetic by 6 %.
+local INSTRUCTIONS = 2000
 -- As deep as redis-server can nest replies.
 local DEPTH_MAX = 7995
 

@@ -106,6 +106,14 @@ def test_an_endless_script_is_killed(script: str) -> None:
     assert server.ask(server.other, "PING") == b"+PONG\r\n"
 
 
+@pytest.mark.parametrize("work", ["cjson.encode(s)", "s:upper()", "local _ = s .. 'y'"])
+def test_a_script_is_killed_within_a_thousand_slow_operations(work: str) -> None:
+    """Each operation takes few Lua instructions, however long its string is."""
+    script = f"local s = ('x'):rep(10000) for i = 1, 1000 do {work} end"
+    reply, _ = BusyServer().evaluate(script, "SCRIPT KILL")
+    assert reply.startswith(KILLED)
+
+
 @pytest.mark.parametrize("script", HUNGRY.values(), ids=HUNGRY)
 def test_a_script_that_takes_all_memory_ends(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
