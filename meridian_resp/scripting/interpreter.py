@@ -142,6 +142,8 @@ class Interpreter:
         self._seed = seed
         #: The memory limit was lifted to end a script that exceeded it.
         self.is_exhausted = False
+        #: The error with which the hook has ended a script. `is_exhausted` is then set too.
+        self._stop_reason: bytes | None = None
         # Loaded with the first script, because many nodes run none.
         self._lupa = import_module("lupa.lua51")
         self._lua = self._lupa.LuaRuntime(
@@ -267,7 +269,8 @@ class Interpreter:
             raise Failure(OUT_OF_MEMORY) from None
         except self._lupa.LuaError as failure:
             # The script was ended after its last line, while its result was converted.
-            raise Failure(b"ERR " + str(failure).encode("utf-8", "surrogateescape")) from None
+            text = self._stop_reason or b"ERR " + str(failure).encode("utf-8", "surrogateescape")
+            raise Failure(text) from None
         if result.__class__ is bytes:
             return result
         reply, is_counted, *place = result
@@ -387,6 +390,7 @@ class Interpreter:
     def _interrupt(self) -> bytes | None:
         reason = self._host.interrupt()
         if reason is not None:
+            self._stop_reason = reason
             self._lift_limit()
         return reason
 

@@ -114,6 +114,11 @@ def test_a_script_is_killed_within_a_thousand_slow_operations(work: str) -> None
     assert reply.startswith(KILLED)
 
 
+def test_a_script_that_is_killed_while_its_result_is_encoded_gets_the_reason() -> None:
+    reply, _ = BusyServer().evaluate("return {('x'):rep(7000):byte(1, -1)}", "SCRIPT KILL")
+    assert reply == KILLED + b"\r\n"
+
+
 @pytest.mark.parametrize("script", HUNGRY.values(), ids=HUNGRY)
 def test_a_script_that_takes_all_memory_ends(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
