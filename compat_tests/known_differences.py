@@ -50,6 +50,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "the same.",
     ),
     KnownDifference(
+        "keys-not-atomic",
+        "KEYS while other clients write",
+        "returns the keys of one moment",
+        "serves other clients meanwhile, except in MULTI or a script. It returns a key that "
+        "exists throughout exactly once, and may or may not return the others",
+        "The keys may not fit into memory, and reading them all would stall every client.",
+    ),
+    KnownDifference(
         "cursor",
         "SCAN, HSCAN, SSCAN, ZSCAN",
         "a bucket number of the hash table",
