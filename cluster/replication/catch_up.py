@@ -196,9 +196,9 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     if log.last_term == 0 < log.last and group.snapshot_term != probe.term:
         index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
-    group.is_contradicted = not group.can_catch_up and (
-        (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
-    )
+    is_proven = (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
+    # Later probes lack the proof once the leader has trimmed its log.
+    group.is_contradicted = not group.can_catch_up and (is_proven or group.is_contradicted)
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
         if group.is_damaged:

@@ -68,7 +68,7 @@ class Group:
     can_catch_up: bool = False
     """At the last probe, the leader's log continued the applied entries of this copy."""
     is_contradicted: bool = False
-    """At the last probe, the leader's log lacked committed entries of this copy."""
+    """A leader's log lacked committed entries of this copy, and no later one had them."""
     snapshot_term: int = 0
     """The term of the leader whose snapshot this process has last installed."""
     matched: Link | None = None

@@ -19,7 +19,7 @@ from storage.keys import is_system_key, user_key_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
-from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow
 from tests.sim.replication.maps import Maps
 from tests.storage.test_engine import running, versions
@@ -222,14 +222,43 @@ async def test_an_intact_node_takes_no_snapshot_until_it_has_saved_its_writes(
     assert len(servers[3].files.subdirectories) == 1
 
 
-async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
-    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
-) -> None:
-    await restore_majority(servers)
+async def start_without_room(servers: JoinedServers) -> Maps:
+    """Starts server 3, whose safety copies fail."""
     await servers.start(3, is_confirmed=False)
     servers[3].files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
     maps = Maps.starting_with(servers.map)
     await follow(servers, maps)
+    return maps
+
+
+async def check_saved_once_there_is_room(servers: JoinedServers, autojump_clock: Clock) -> None:
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    assert keys_of(servers[3].engine) == {*MANY, *KEYS.values()}
+    servers[3].files.on_call = None
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    await servers.settle()
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == {*MANY, *KEYS.values()}
+
+
+async def test_a_conflict_outlasts_the_log_of_the_leader(autojump_clock: Clock) -> None:
+    async with joined(4, replication_backlog_mb=0) as servers:
+        await restore_majority(servers)
+        await start_without_room(servers)
+        for key in LATER * 5:
+            await servers.ask(1, f"SET {key} 2")
+        for number in (1, 2):
+            await servers.ask(number, "SAVE")
+        await check_saved_once_there_is_room(servers, autojump_clock)
+        assert keys_of(servers[3].engine) == {*MANY, *LATER}
+
+
+async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    await restore_majority(servers)
+    maps = await start_without_room(servers)
     assert "committed writes that the leaders of these slots lack" in caplog.text
     servers.kill(1)
     servers.kill(2)
