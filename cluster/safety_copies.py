@@ -39,8 +39,8 @@ _MOVED: Final = (
 )
 _CONTRADICTED: Final = (
     "This node has committed writes that the leaders of these slots lack: %s. Other nodes were"
-    " restored from older copies, or have lost data. This node makes a safety copy before it takes"
-    ' their keys. See "Diverged histories" in docs/cluster.md'
+    " restored from older copies, or have lost data. This node makes a safety copy before it"
+    ' discards them. See "Diverged histories" in docs/cluster.md'
 )
 #: Each attempt blocks the server, and every waiting partition would make its own.
 _RETRY_S: Final = 5.0
@@ -85,17 +85,32 @@ class ContradictedCopies:
         Raises:
             SafetyCopyError: no snapshot may be installed.
         """
-        copies = self._state.copies
-        contradicted = [number for number, group in copies.items() if group.is_contradicted]
+        state = self._state
+        held = {n: log for n, log in state.store.logs.items() if n in state.held_drops}
+        contradicted = [*held, *[n for n, group in state.copies.items() if group.is_contradicted]]
         if not contradicted:
             return
-        ends = {number: (group.log.last_term, group.log.last) for number, group in copies.items()}
+        logs = held | {number: group.log for number, group in state.copies.items()}
+        ends = {number: (log.last_term, log.last) for number, log in logs.items()}
         if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
             self._reported |= {number: ends[number] for number in new}
-            logger.error(_CONTRADICTED, SlotSet.union(copies[number].slots for number in new))
+            logger.error(_CONTRADICTED, SlotSet.union(SlotSet(logs[n].slots) for n in new))
         if any(self._saved.get(number) != ends[number] for number in contradicted):
             self._save_unless_failing()
             self._saved = ends
+
+    def release_drops(self) -> None:
+        """Lets the core drop such copies once they are saved. Blocks while it makes a copy."""
+        state = self._state
+        if not state.held_drops or state.now < self._retry_at:
+            return
+        try:
+            self.save()
+        except SafetyCopyError as failure:
+            logger.error("Partitions that have moved away cannot be dropped: %s", failure)
+        else:
+            state.held_drops.clear()
+            state.review()
 
     def _save_unless_failing(self) -> None:
         if self._state.now < self._retry_at:

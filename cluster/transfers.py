@@ -156,6 +156,7 @@ class Transfers:
                 self._engine.limit_snapshots(self._bytes_per_s())
                 self._read_inbox(nursery)
                 self._cancel_obsolete(nursery)
+                self._contradicted.release_drops()
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
                 for number in state.installing.keys() & self.receiving.keys():
@@ -163,7 +164,7 @@ class Transfers:
                 self._count_wakeup.ring()
                 self._reclaim_wakeup.ring()
                 is_busy = self.sending or self.receiving or self._waiting or state.needing
-                await self._wakeup.wait(_POLL_S if is_busy else None)
+                await self._wakeup.wait(_POLL_S if is_busy or state.held_drops else None)
 
     def _read_inbox(self, nursery: trio.Nursery) -> None:
         state = self._state

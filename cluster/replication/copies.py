@@ -53,7 +53,7 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
     try:
         _take_over_slots(state, layout)
         for number, save in list(state.dropping.items()):
-            if save <= state.saved_number:
+            if save <= state.saved_number and number not in state.held_drops:
                 _drop(state, state.store.logs[number])
         states = _first_states(state, layout, adopted)
         former = [log for log in state.store.logs.values() if log.cluster != layout.cluster]
@@ -211,6 +211,9 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
         if not group.has_copy or number in state.installing:
             continue
         if layout.is_given_up(number) or _is_replaceable(state, layout, group):
+            if group.is_contradicted:
+                state.held_drops.add(number)
+                state.wake_background()
             detach(state, group)
             state.dropping[number] = state.save_number + 1
 

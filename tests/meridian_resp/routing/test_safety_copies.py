@@ -236,7 +236,6 @@ async def check_saved_once_there_is_room(servers: JoinedServers, autojump_clock:
     assert keys_of(servers[3].engine) == {*MANY, *KEYS.values()}
     servers[3].files.on_call = None
     await trio.sleep(3 * RECLAIM_AFTER_S)
-    await servers.settle()
     (copy,) = servers[3].files.subdirectories.values()
     async with running(copy.crash_clone(Random(0), "dropped")) as engine:
         assert keys_of(engine) == {*MANY, *KEYS.values()}
@@ -252,6 +251,24 @@ async def test_a_conflict_outlasts_the_log_of_the_leader(autojump_clock: Clock) 
             await servers.ask(number, "SAVE")
         await check_saved_once_there_is_room(servers, autojump_clock)
         assert keys_of(servers[3].engine) == {*MANY, *LATER}
+
+
+@pytest.mark.parametrize("moves_back", [False, True])
+async def test_a_partition_that_moves_away_is_kept_until_it_is_saved(
+    moves_back: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await restore_majority(servers, later_writes=1)
+    maps = await start_without_room(servers)
+    for number in maps.newest.partitions:  # no snapshot is left to cause the safety copy
+        maps.move(number, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    await follow(servers, maps)
+    assert not servers[3].serving.replicas.core.groups  # they must not win an election
+    if moves_back:
+        maps.move(1, map(node_id, (1, 2, 3)))
+        await follow(servers, maps)
+    await check_saved_once_there_is_room(servers, autojump_clock)
+    assert keys_of(servers[3].engine) == ({*MANY, LATER[0]} if moves_back else set())
 
 
 async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(

@@ -223,6 +223,9 @@ class Process:
     def work(self, processes: Mapping[str, Process]) -> list[str]:
         """Take one step of what `Transfers` does in the server; return the steps."""
         state = self.core.state
+        if state.held_drops:  # the safety copy is not simulated
+            state.held_drops.clear()
+            state.review()
         for need in copies.find_needs(state) if state.needing else ():
             self.jobs.setdefault(("copy", need.group.number), self._copy(need, processes))
         for number, group in state.copies.items():
