@@ -198,7 +198,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     group.can_catch_up = index is not None and index >= log.applied
     is_proven = (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
     # Later probes lack the proof once the leader has trimmed its log.
-    group.is_contradicted = not group.can_catch_up and (is_proven or group.is_contradicted)
+    state.set_contradicted(group, not group.can_catch_up and (is_proven or group.is_contradicted))
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
         if group.is_damaged:

@@ -229,7 +229,8 @@ def _may_be_abandoned(state: NodeState, group: Group) -> bool:
 def _lead(state: NodeState, group: Group) -> None:
     """Becomes leader. Commands run once the first entry of this term is committed."""
     group.role, group.leader, group.votes = Role.LEADER, state.name, {}
-    group.is_released = group.is_contradicted = False
+    group.is_released = False
+    state.set_contradicted(group, False)
     state.end_recovery(group)
     state.leaderless.pop(group, None)
     state.elected[group] = None

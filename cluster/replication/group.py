@@ -113,7 +113,7 @@ class Group:
 
     def use_log(self, log: GroupLog, *, has_copy: bool) -> None:
         self.is_damaged &= log is self.log
-        self.is_contradicted &= log is self.log
+        self.is_contradicted &= log is self.log or not self.has_copy  # it may be from the journal
         self.log, self.has_copy = log, has_copy
         self.slots, self.next = SlotSet(log.slots), log.last + 1
         self.configure()

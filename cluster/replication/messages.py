@@ -270,6 +270,8 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     """As in `Layout`. If the map has a higher number, this record is from a restored old copy."""
     restores: int = 0
     """As in `Layout`. If no record has the map's number, this node has missed a restore."""
+    is_contradicted: bool = False
+    """As in `Group`. Also set while the group is in `NodeState.held_drops`."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.

@@ -172,6 +172,7 @@ class NodeState:
         if record is not None and record.cluster == layout.cluster:
             group.term, group.vote, group.floor = record.term, record.vote, record.floor
             group.is_recovering = record.boot not in (CLEAN, self.boot)
+            group.is_contradicted = record.is_contradicted and number in self.store.logs
         # `set_backs` counts how often this node was restored from an older data directory. Check
         # it even without a record: that directory may be from before the node joined the group.
         group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)
@@ -269,7 +270,13 @@ class NodeState:
             group.floor,
             self.layout.set_backs,
             self.layout.restores,
+            group.is_contradicted or group.number in self.held_drops,
         )
+
+    def set_contradicted(self, group: Group, is_contradicted: bool) -> None:
+        if is_contradicted != group.is_contradicted:
+            group.is_contradicted = is_contradicted
+            self.save(group)
 
     def save(self, group: Group) -> None:
         """Saves term, vote and boot id with the next journal record."""

@@ -241,7 +241,10 @@ async def check_saved_once_there_is_room(servers: JoinedServers, autojump_clock:
         assert keys_of(engine) == {*MANY, *KEYS.values()}
 
 
-async def test_a_conflict_outlasts_the_log_of_the_leader(autojump_clock: Clock) -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_conflict_outlasts_the_log_of_the_leader(
+    restarts: bool, autojump_clock: Clock
+) -> None:
     async with joined(4, replication_backlog_mb=0) as servers:
         await restore_majority(servers)
         await start_without_room(servers)
@@ -249,13 +252,17 @@ async def test_a_conflict_outlasts_the_log_of_the_leader(autojump_clock: Clock) 
             await servers.ask(1, f"SET {key} 2")
         for number in (1, 2):
             await servers.ask(number, "SAVE")
+        if restarts:
+            servers.kill(3)
+            await start_without_room(servers)
         await check_saved_once_there_is_room(servers, autojump_clock)
         assert keys_of(servers[3].engine) == {*MANY, *LATER}
 
 
 @pytest.mark.parametrize("moves_back", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
 async def test_a_partition_that_moves_away_is_kept_until_it_is_saved(
-    moves_back: bool, servers: JoinedServers, autojump_clock: Clock
+    moves_back: bool, restarts: bool, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
     await restore_majority(servers, later_writes=1)
     maps = await start_without_room(servers)
@@ -263,12 +270,21 @@ async def test_a_partition_that_moves_away_is_kept_until_it_is_saved(
         maps.move(number, map(node_id, (1, 2, 4)))
     await follow(servers, maps)
     await follow(servers, maps)
+    for _ in range(2 * restarts):
+        await servers.stop(3)
+        await start_without_room(servers)
     assert not servers[3].serving.replicas.core.groups  # they must not win an election
     if moves_back:
         maps.move(1, map(node_id, (1, 2, 3)))
         await follow(servers, maps)
     await check_saved_once_there_is_room(servers, autojump_clock)
     assert keys_of(servers[3].engine) == ({*MANY, LATER[0]} if moves_back else set())
+    servers.kill(3)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    await servers.start(3)
+    await follow(servers, maps)
+    assert not servers[3].files.subdirectories  # the journal no longer has the conflict
 
 
 async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
@@ -291,3 +307,4 @@ async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
         assert maps.newest.partitions[1].voters == (node_id(holder),)
     assert keys_of(servers[3].engine) == {*MANY, *KEYS.values()}
     assert not servers[3].files.subdirectories
+    assert not any(record.is_contradicted for record in servers[3].cluster.saved_groups.values())
