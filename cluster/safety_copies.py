@@ -152,8 +152,13 @@ def _find_moved_slots(state: NodeState, cluster_map: ClusterMap) -> SlotSet:
         return SlotSet()
     slots = _find_unlisted_slots(state, layout)
     if before is not None and layout.has_restored_others(before):
-        slots -= _find_unlisted_slots(state, before)  # an intact node takes part in these moves
+        # An intact node takes part in the moves of its earlier map, but has missed later ones.
+        slots -= _find_unlisted_slots(state, before) - (_own_slots(before) - _own_slots(layout))
     return slots
+
+
+def _own_slots(layout: Layout) -> SlotSet:
+    return SlotSet.union(partition.slots for partition in layout.own)
 
 
 def _find_unlisted_slots(state: NodeState, layout: Layout) -> SlotSet:

@@ -119,6 +119,27 @@ async def test_a_restore_during_a_move_saves_nothing_on_running_nodes(
     assert not any(server.files.subdirectories for server in servers.running.values())
 
 
+async def test_a_node_that_starts_with_the_map_of_an_unreported_move_saves_its_copy(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await fill(servers)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    servers.set_map(old := maps.newest)
+    await trio.sleep(5)
+    servers.kill(4)
+    await follow(servers, maps)
+    maps.move(1, map(node_id, (1, 2, 3)))
+    await follow(servers, maps)
+    await follow(servers, maps)
+    accept(maps, 1, 2, 3)
+    await servers.start(4, is_confirmed=False)
+    servers[4].cluster.set_map(old)
+    await follow(servers, maps)
+    (copy,) = servers[4].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == set(MANY)
+
+
 async def test_a_running_node_remembers_a_restore(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
