@@ -72,15 +72,19 @@ class Job:
 
     Attributes:
         log: in a cluster, the log that the job writes to, if any.
+        lockers: the jobs whose locks this job waits for.
         waiters: one function per waiting command, which returns whether it still needs the job.
         turns: how often the job has had the chance to run a slice. Commands that wait for its lock
             use this to detect that it has stalled.
     """
 
-    def __init__(self, steps: Steps[object], log: GroupLog | None, locks: bool) -> None:
+    def __init__(
+        self, steps: Steps[object], log: GroupLog | None, locks: bool, lockers: Sequence[Job]
+    ) -> None:
         self._steps = steps
         self.log = log
         self.locks = locks
+        self.lockers = lockers
         self.waiters: list[Callable[[], bool]] = []
         self.restarts = self.turns = 0
         self.is_done = self.is_stale = False
@@ -111,9 +115,15 @@ class Job:
 
     @property
     def is_ahead(self) -> bool:
-        """Whether the next slice must wait, because too many earlier slices are uncommitted."""
-        log = None if self.is_done else self.log
-        return log is not None and self._entries[0] > log.applied
+        """Whether the next slice must wait for a commit.
+
+        That is the case if this job or one of `lockers` has too many uncommitted slices.
+        """
+        if self.is_done:
+            return False
+        if self.log is not None:
+            return self._entries[0] > self.log.applied
+        return any(job.is_ahead for job in self.lockers)
 
     def cancel(self) -> None:
         self._steps.close()
@@ -143,6 +153,7 @@ class Jobs(Generic[D]):
         target: D | None = None,
         log: GroupLog | None = None,
         locks: bool = False,
+        lockers: Sequence[Job] = (),
     ) -> T:
         """Returns the result of the job with this name, or raises its error.
 
@@ -155,7 +166,7 @@ class Jobs(Generic[D]):
         """
         job = old = self.by_name.get(name)
         if job is None or job.is_stale:
-            job = Job(steps, log, locks)
+            job = Job(steps, log, locks, lockers)
             if old is not None:
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
                 self._remove(name)
@@ -178,7 +189,7 @@ class Jobs(Generic[D]):
         place = database, key
         locking = [job for job in self.by_place.get(place, ()) if job.locks and not job.is_stale]
         if locking:
-            self.result(place, (), _until_ended(locking))
+            self.result(place, (), _until_ended(locking), lockers=locking)
 
     def _add(
         self, name: Hashable, job: Job, places: list[tuple[D, bytes]], target: D | None

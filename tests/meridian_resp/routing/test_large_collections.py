@@ -84,6 +84,35 @@ async def test_a_rename_continues_at_the_next_leader(
     assert stored_elements(servers[1]) == 100
 
 
+@pytest.mark.parametrize("loses_leadership", [False, True])
+async def test_a_leader_rests_while_a_write_waits_for_a_job_that_waits_for_commits(
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    loses_leadership: bool,
+) -> None:
+    await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
+    reactor = servers[1].reactor
+    tick, ticks_max = reactor.tick, reactor.ticks + 2000
+
+    def limited_tick(events: list[tuple[int, int]]) -> None:
+        assert reactor.ticks < ticks_max, "the reactor spins, so virtual time cannot pass"
+        tick(events)
+
+    monkeypatch.setattr(reactor, "tick", limited_tick)
+    servers.isolate(1)
+    copier, writer = servers.connect(1), servers.connect(1)
+    copier.send(f"COPY {OLD} {NEW}")
+    assert await copier.take() == []
+    writer.send(f"RPUSH {OLD} last")
+    await trio.sleep(3 if loses_leadership else 0.2)
+    assert await writer.take() == []
+    servers.heal()
+    assert await copier.replies(1) + await writer.replies(1) == [1, 101]
+    copied = await servers.ask(4, f"LRANGE {NEW} 0 -1")
+    assert copied == NAMES or (loses_leadership and copied == [*NAMES, "last"])
+
+
 async def test_a_forwarded_command_may_take_longer_than_the_timeout(
     autojump_clock: MockClock,
 ) -> None:
