@@ -53,6 +53,7 @@ from cluster.requests import (
     Leave,
     Request,
     RequestRefused,
+    Reset,
     ScaleSuspicions,
     SetClientPort,
     new_request_id,
@@ -107,6 +108,7 @@ class _Resources:
 
 @frozen
 class _PendingRequest:
+    request: Request
     on_answer: Callable[[Answer], None]
     expires_at: float
 
@@ -328,7 +330,7 @@ class ClusterNode:
         limits, request_id = self._options.limits, new_request_id(self._rng)
         self._counts["requests"] += 1
         expires_at = self._io.monotonic() + limits.request_timeout_s
-        self._requests[request_id] = _PendingRequest(on_answer, expires_at)
+        self._requests[request_id] = _PendingRequest(request, on_answer, expires_at)
         if len(self._requests) > limits.requests_max:
             self._answer(request_id, RequestRefused(_TOO_MANY))
             return
@@ -477,7 +479,13 @@ class ClusterNode:
         self._flush()
         for answered in restart.answers:
             self._answer(answered.request_id, answered.answer)
-        self._abandon(pending, _RESTARTED)
+        for request_id in pending:
+            waiting = self._requests.get(request_id)
+            if waiting is not None and isinstance(waiting.request, Reset):
+                # `redis-cli --cluster del-node` resets a node that has just been removed.
+                self._enqueue(events.Requested(request_id, waiting.request))
+            else:
+                self._abandon([request_id], _RESTARTED)
 
     # --- inputs and outputs ---
 

@@ -20,7 +20,7 @@ from cluster.journal.state_directory import open_state
 from cluster.metadata.commands import Proposal, SetConfigEpoch, SetSetting
 from cluster.node import ClusterNode, open_node
 from cluster.options import ClusterOptions, NodeLimits, TlsFiles
-from cluster.requests import ClusterRequestRefused, Form, Meet, Reset, SetClientPort
+from cluster.requests import ClusterRequestRefused, Done, Form, Meet, Reset, SetClientPort
 from cluster.transport.datagrams import bind_datagrams
 from cluster.transport.messages import MapReply, MapRequest, NodeStateRequest, ProposalRequest
 from cluster.transport.network import listen
@@ -46,7 +46,9 @@ def options_for(directory: Path, **limits: float) -> ClusterOptions:
 
 @asynccontextmanager
 async def running(
-    options: ClusterOptions, files: CrashableFileSystem | None = None
+    options: ClusterOptions,
+    files: CrashableFileSystem | None = None,
+    data: SimulatedData | None = None,
 ) -> AsyncIterator[ClusterNode]:
     async def read_links() -> None:
         while True:
@@ -56,7 +58,7 @@ async def running(
             node.peers.flush()
 
     with closing(SystemIo()) as io, trio.fail_after(60):
-        node = await open_node(options, io, SimulatedData(), files)
+        node = await open_node(options, io, data or SimulatedData(), files)
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
             nursery.start_soon(read_links)
@@ -202,6 +204,27 @@ async def test_a_reset_is_durable_keeps_settings_and_ends_other_requests(tmp_pat
         new = node.own_id
     async with running(options_for(tmp_path), files) as node:
         assert node.own_id == new != former
+
+
+@pytest.mark.parametrize("has_keys", [False, True])
+async def test_a_reset_is_carried_out_if_it_arrives_while_the_node_takes_a_new_id(
+    tmp_path: Path, has_keys: bool
+) -> None:
+    """`redis-cli --cluster del-node` resets a node just when that node learns of its removal."""
+    files, data, answers = CrashableFileSystem(), SimulatedData(), []
+    async with running(options_for(tmp_path), files, data) as node:
+        former, fault = node.own_id, break_disk(files)
+        node.request_nowait(Reset(), answers.append)
+        await until(lambda: node.statistics().journal.failures)
+        data.keys[5] = int(has_keys)
+        node.request_nowait(Reset(), answers.append)
+        fault.active = False
+        await until(lambda: len(answers) == 2)
+        assert node.own_id != former
+    if has_keys:
+        assert "containing keys" in answers[1].text
+    else:
+        assert isinstance(answers[1], Done)
 
 
 async def test_a_reset_node_expects_a_cluster(tmp_path: Path) -> None:
