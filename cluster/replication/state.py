@@ -207,6 +207,12 @@ class NodeState:
             group = self.find(number)
             if group is None:
                 self.dropping[number] = 0
+            elif group.is_contradicted and group.floor >= (log.last_term, log.last):
+                # This log was given up before the restart. Its configuration may list this node
+                # as a voter, so it could win an election if the map wants a copy here again.
+                group.is_contradicted = False
+                self.held_drops.add(number)
+                self.dropping[number] = 0
             else:
                 self.attach(group, log)
                 groups.append(group)

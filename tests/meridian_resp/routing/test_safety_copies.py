@@ -186,9 +186,13 @@ async def test_another_directory_with_the_same_name_is_not_taken_for_the_copy(
 
 
 async def restore_majority(
-    servers: JoinedServers, *, later_writes: int = 0, has_restarted: bool = False
+    servers: JoinedServers,
+    *,
+    lost_writes: int = 1,
+    later_writes: int = 0,
+    has_restarted: bool = False,
 ) -> None:
-    """Sets servers 1 and 2 back to before a write to each partition. Server 3 stays down."""
+    """Sets servers 1 and 2 back to before writes to each partition. Server 3 stays down."""
     maps = await fill(servers)
     backups = {number: servers.back_up(number) for number in (1, 2)}
     if has_restarted:  # both histories then begin with an election from the same term
@@ -197,7 +201,8 @@ async def restore_majority(
         for number in (1, 2, 3):
             await servers.start(number)
         await servers.settle()
-    await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in KEYS.values()])
+    for _ in range(lost_writes):
+        await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in KEYS.values()])
     await follow(servers, maps)
     for number in (1, 2, 3):
         servers.kill(number)
@@ -306,6 +311,31 @@ async def test_a_partition_that_moves_away_is_kept_until_it_is_saved(
     await servers.start(3)
     await follow(servers, maps)
     assert not servers[3].files.subdirectories  # the journal no longer has the conflict
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_copy_that_waits_to_be_dropped_stays_unused_if_its_partition_moves_back(
+    restarts: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await restore_majority(servers, lost_writes=20, later_writes=1, has_restarted=True)
+    maps = await start_without_room(servers)
+    for holder in (4, 3):
+        maps.move(1, map(node_id, (1, 2, holder)))
+        await follow(servers, maps)
+        await follow(servers, maps)
+    assert await servers.ask(1, f"SET {LATER[0]} acknowledged") == "OK"
+    servers.kill(1)
+    servers.kill(4)
+    if restarts:
+        servers.kill(3)
+        await start_without_room(servers)
+    await trio.sleep(10)
+    assert await servers.ask(3, f"CONSISTENCY ONE GET {KEYS[1]}") != "1"
+    await servers.start(1)
+    await servers.start(4)
+    await follow(servers, maps)
+    assert await servers.ask(2, f"GET {LATER[0]}") == "acknowledged"
+    await check_saved_once_there_is_room(servers, autojump_clock)
 
 
 async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
