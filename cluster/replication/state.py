@@ -206,6 +206,8 @@ class NodeState:
                 continue  # see `create_copies`
             group = self.find(number)
             if group is None:
+                if number in self.records and self.records[number].is_contradicted:
+                    self.held_drops.add(number)
                 self.dropping[number] = 0
             elif group.is_contradicted and group.floor >= (log.last_term, log.last):
                 # This log was given up before the restart. Its configuration may list this node

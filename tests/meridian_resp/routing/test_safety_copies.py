@@ -338,6 +338,21 @@ async def test_a_copy_that_waits_to_be_dropped_stays_unused_if_its_partition_mov
     await check_saved_once_there_is_room(servers, autojump_clock)
 
 
+async def test_a_partition_that_has_left_the_map_is_kept_until_it_is_saved(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await restore_majority(servers)
+    maps = await start_without_room(servers)
+    partitions = dict(maps.newest.partitions)
+    del partitions[1]
+    maps.change(partitions=partitions)
+    await follow(servers, maps)
+    servers.kill(3)
+    await start_without_room(servers)
+    await check_saved_once_there_is_room(servers, autojump_clock)
+    assert keys_of(servers[3].engine) == set()
+
+
 async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
     servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
