@@ -57,7 +57,7 @@ def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Eng
         return
     logger.warning(_MOVED, slots)
     try:
-        _save(engine)
+        _save(engine, engine.appended_offset)
     except SafetyCopyError as failure:
         raise ClusterStopped(
             "nodes were restored from older copies, so this directory may have the last copy of"
@@ -76,6 +76,8 @@ class ContradictedCopies:
         self._reported: dict[int, tuple[int, int]] = {}
         self._failure = ("", "")
         self._retry_at = float("-inf")
+        #: Of the copy that keeps failing. The operator may replace its directory by a link.
+        self._number: int | None = None
 
     def save(self) -> None:
         """Must be called before a snapshot is installed. Blocks while it makes a copy.
@@ -115,12 +117,15 @@ class ContradictedCopies:
     def _save_unless_failing(self) -> None:
         if self._state.now < self._retry_at:
             raise SafetyCopyError(*self._failure)
+        if self._number is None:
+            self._number = self._engine.appended_offset
         try:
-            _save(self._engine)
+            _save(self._engine, self._number)
         except SafetyCopyError as failure:
             self._failure = failure.directory, failure.reason
             self._retry_at = self._state.now + _RETRY_S
             raise
+        self._number = None
 
 
 def log_safety_copies(directory: str) -> None:
@@ -128,9 +133,9 @@ def log_safety_copies(directory: str) -> None:
         logger.warning("%s takes up disk space. %s", os.path.join(directory, name), _ADVICE)
 
 
-def _save(engine: Engine) -> None:
+def _save(engine: Engine, number: int) -> None:
     """Raises SafetyCopyError."""
-    files, number = engine.store.files, engine.appended_offset
+    files = engine.store.files
     stem = os.path.join(files.directory, _PREFIX)
     try:
         # A complete copy may be from another restore, or from another node through a link.

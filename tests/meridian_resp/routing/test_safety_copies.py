@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from random import Random
 
 import pytest
@@ -188,11 +188,12 @@ async def test_another_directory_with_the_same_name_is_not_taken_for_the_copy(
 async def restore_majority(
     servers: JoinedServers,
     *,
+    lost_keys: Collection[str] = KEYS.values(),
     lost_writes: int = 1,
     later_writes: int = 0,
     has_restarted: bool = False,
 ) -> None:
-    """Sets servers 1 and 2 back to before writes to each partition. Server 3 stays down."""
+    """Sets servers 1 and 2 back to before some writes. Server 3 stays down."""
     maps = await fill(servers)
     backups = {number: servers.back_up(number) for number in (1, 2)}
     if has_restarted:  # both histories then begin with an election from the same term
@@ -202,7 +203,7 @@ async def restore_majority(
             await servers.start(number)
         await servers.settle()
     for _ in range(lost_writes):
-        await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in KEYS.values()])
+        await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in lost_keys])
     await follow(servers, maps)
     for number in (1, 2, 3):
         servers.kill(number)
@@ -351,6 +352,18 @@ async def test_a_partition_that_has_left_the_map_is_kept_until_it_is_saved(
     await start_without_room(servers)
     await check_saved_once_there_is_room(servers, autojump_clock)
     assert keys_of(servers[3].engine) == set()
+
+
+async def test_a_failed_safety_copy_is_repeated_in_the_directory_that_the_error_names(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    await restore_majority(servers, lost_keys=[KEYS[1]])
+    await start_without_room(servers)
+    assert await servers.ask(1, f"CONSISTENCY ALL SET {KEYS[2]} 1") == "OK"
+    servers[3].files.on_call = None
+    await servers.settle()
+    (name,) = servers[3].files.subdirectories
+    assert f"{name} cannot be written" in caplog.text.partition("No space left")[0]
 
 
 async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
