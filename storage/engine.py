@@ -35,6 +35,7 @@ from storage.compaction.installer import Installer
 from storage.compaction.shares import SNAPSHOT_PERCENT, WHOLE_PERCENT
 from storage.directory_copies import copy_directory
 from storage.disk_space import DiskSpace
+from storage.errors import WriteRefusedError
 from storage.filenames import LOCK, table_name
 from storage.group_logs import GroupLogs
 from storage.group_state import LiveKeyspaces
@@ -62,6 +63,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SPARE_POLL_S = 0.01
+#: How long an impatient caller of `flush` waits for the next attempt to succeed.
+FLUSH_PATIENCE_S = 2.0
 
 
 class Engine:
@@ -157,6 +160,11 @@ class Engine:
     def refusal(self) -> str | None:
         """Why writes are refused, or None."""
         return self.store.refusal
+
+    @property
+    def flush_failure(self) -> str | None:
+        """The error after which a flush or an edit of the manifest waits for its next attempt."""
+        return self._flusher.failure or self._installer.failure
 
     @property
     def trouble(self) -> str | None:
@@ -278,11 +286,14 @@ class Engine:
         await self._compactor.step()
         await self._keeper.step()
 
-    async def flush(self) -> None:
+    async def flush(self, *, is_patient: bool = True) -> None:
         """Returns when everything committed so far is in tables.
 
+        The engine repeats a failed flush until it succeeds, whether the caller waits or not.
+
         Raises:
-            WriteRefusedError: the memtable cannot be sealed now.
+            WriteRefusedError: the memtable cannot be sealed now. Unless `is_patient`, also if the
+                flush keeps failing.
         """
         target = self.store.log.appended_offset
         self.space.resume_rewrites()
@@ -294,12 +305,27 @@ class Engine:
             while self.store.log_state(self.store.seals).base_offset < target:
                 await trio.lowlevel.checkpoint()
                 await self._seal_up_to(target)
-                await self._flusher.wait_flushed(
-                    self.store.seals[-1].number if self.store.seals else 0
-                )
+                number = self.store.seals[-1].number if self.store.seals else 0
+                if is_patient:
+                    await self._flusher.wait_flushed(number)
+                else:
+                    await self._wait_flushed_unless_failing(number)
         finally:
             self._flusher.waiters -= 1
             self._share_out()
+
+    async def _wait_flushed_unless_failing(self, number: int) -> None:
+        # Only new failures count: the operator may have made room since the last attempt.
+        before = self._flusher.failures, self._installer.failures
+        while True:
+            with trio.move_on_after(FLUSH_PATIENCE_S):
+                await self._flusher.wait_flushed(number)
+                return
+            if self.flush_failure and (self._flusher.failures, self._installer.failures) != before:
+                raise WriteRefusedError(
+                    f"the memtables cannot be flushed ({self.flush_failure}). Their data is still"
+                    " in the log. Make room on the disk, or repair it"
+                )
 
     async def _seal_up_to(self, target: int) -> None:
         """Seals the open segment if it has records before the log offset `target`."""

@@ -57,7 +57,7 @@ class Saving:
         """Flushes and waits. If cancelled, the engine completes the flush. Raises StorageError."""
         changes = self._keyspace.state.changes
         try:
-            await self._engine.flush()
+            await self._engine.flush(is_patient=False)
         except StorageError:
             self.was_good = False
             raise

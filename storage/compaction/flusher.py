@@ -67,6 +67,7 @@ class Flusher:
         waiters: number of callers that wait for sealed data to be flushed. The engine counts them.
             While it is not 0, flushes are not delayed to group seals.
         gentle_percent: CPU share of the current flush while writers do not wait for it.
+        failure: why the last flush has failed, until the next attempt begins.
         flushes, failures, last_seconds, last_unix_ms: for statistics.
     """
 
@@ -89,6 +90,7 @@ class Flusher:
         self.gentle_percent = pressure.GENTLE_FLUSH_PERCENT
         self.flushes = 0
         self.failures = 0
+        self.failure: str | None = None
         self.last_seconds = 0.0
         self.last_unix_ms = unix_ms()
         self._store = store
@@ -191,10 +193,12 @@ class Flusher:
 
     async def flush_oldest(self) -> bool:
         """Flushes the oldest seal and small ones after it; returns False if that failed."""
+        self.failure = None
         await self._measure()
         try:
             covered = await self._covered()
         except StorageError as error:
+            self.failures, self.failure = self.failures + 1, str(error)
             logger.error("the log could not be synced before a flush: %s", error)
             return False
         seals = seal_groups.together(covered, self._store.options.segment_bytes)
@@ -208,7 +212,7 @@ class Flusher:
             result = await self._build(seals, filling_s)
             await self._install(seals, result)
         except (StorageError, OSError) as error:
-            self.failures += 1
+            self.failures, self.failure = self.failures + 1, str(error)
             logger.error("a flush of %d segments failed: %s", len(seals), error)
             return False
         finally:

@@ -39,11 +39,13 @@ class Installer:
     Attributes:
         wakeup: rung when `list_segments_soon` has failed or timed out, so that `run` tries again.
         failures: number of failed appends to the manifest.
+        failure: why `install` is repeating its append. No other edit is possible meanwhile.
     """
 
     def __init__(self, store: Store, tables: TableSet, run_blocking: BlockingRunner) -> None:
         self.wakeup = Wakeup()
         self.failures = 0
+        self.failure: str | None = None
         self._store = store
         self._tables = tables
         self._run_blocking = run_blocking
@@ -158,6 +160,8 @@ class Installer:
             try:
                 return await self._run_blocking(self._tables.append, edit)
             except OSError as error:
-                self.failures += 1
+                self.failures, self.failure = self.failures + 1, str(error)
                 logger.error("the manifest could not be written: %s", error)
                 await trio.sleep(RETRY_INTERVAL_S)
+            finally:
+                self.failure = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -13,6 +14,7 @@ from trio.abc import Clock
 
 from meridian_resp.config.choices import CompactionStyle
 from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.failing_files import FailWhile
 from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
 
 MEGABYTE = 1 << 20
@@ -214,6 +216,31 @@ async def test_segments_that_wait_for_the_archive_do_not_count_as_free(
         await fill(client)
         assert server.engine.statistics().archive_waiting
         assert await client.ask("DEL 0") == b":1\r\n"
+
+
+@pytest.mark.parametrize("failing", [".sst", "MANIFEST"])
+async def test_save_and_bgsave_report_a_flush_that_keeps_failing(
+    autojump_clock: Clock, failing: str
+) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET a 1", "SAVE")
+        await trio.sleep(1)
+        await client.ask("SET b 1")
+        files.on_call = FailWhile(errno.ENOSPC, lambda called, name: failing in name)
+        assert await client.ask("BGSAVE") == b"+Background saving started\r\n"
+        await trio.sleep(5)
+        assert b"rdb_last_bgsave_status:err" in await client.ask("INFO persistence")
+        client.send("SAVE")
+        await trio.sleep(15)
+        refusal = await client.take()
+        assert refusal.startswith(b"-ERR") and b"No space left" in refusal
+        await trio.sleep(60)
+        files.on_call = None
+        client.send("SAVE")
+        await trio.sleep(15)
+        assert await client.take() == OK
+        assert b"rdb_last_bgsave_status:ok" in await client.ask("INFO persistence")
 
 
 async def test_deletions_make_room_while_no_compaction_fits(autojump_clock: Clock) -> None:
