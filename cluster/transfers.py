@@ -61,6 +61,12 @@ _SILENCE_S: Final = 15.0
 #: How long the sender keeps its log after the last piece, at most.
 _CATCH_UP_S: Final = 300.0
 _AFTER_ERROR_S: Final = 5.0
+#: A node whose snapshots keep failing declines leadership for this multiple of the time since the
+#: first failure. The periods grow, because its return restarts the transfers of other leaders.
+_DECLINE_FACTOR: Final = 4
+_DECLINE_MAX_S: Final = 600.0
+#: A failure is the first one if it comes this long after the end of the last such period.
+_FAILURE_MEMORY_S: Final = 30.0
 #: Delay before the space of dropped copies is freed. Freeing rewrites most tables, so the delay is
 #: repeated while partitions are still moving.
 RECLAIM_AFTER_S: Final = 10.0
@@ -139,6 +145,7 @@ class Transfers:
         #: Separate, so that a slow link to another datacenter delays no transfer at home.
         self._remote_senders = trio.Semaphore(1)
         self._has_transfer_failed = False
+        self._failing_since = 0.0
         #: Complete snapshots that wait for others. They are tried again like failed transfers.
         self._waiting: dict[Need, Transfer] = {}
         self._retry_at: dict[int, float] = {}
@@ -157,6 +164,8 @@ class Transfers:
                 self._read_inbox(nursery)
                 self._cancel_obsolete(nursery)
                 self._contradicted.release_drops()
+                if self.sending and self._engine.flush_failure:
+                    self._decline_leadership()  # a snapshot may wait for that flush
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
                 for number in state.installing.keys() & self.receiving.keys():
@@ -249,12 +258,21 @@ class Transfers:
             except (StorageError, OSError) as error:
                 logger.error("Partition %d cannot be sent to %s: %s", number, peer, error)
                 self._has_transfer_failed = True
+                self._decline_leadership()
             if self.sending.get(key) is transfer:
                 del self.sending[key]
             self._post(peer, TransferEnd(transfer.number))
             with trio.move_on_after(_CATCH_UP_S):
                 while key not in self.sending and self._is_catching_up(transfer, group):
                     await transfer.wakeup.wait(_REPEAT_S)
+
+    def _decline_leadership(self) -> None:
+        """Lets other voters send the snapshots that this node cannot, such as on a full disk."""
+        state = self._state
+        if state.now > state.declines_until + _FAILURE_MEMORY_S:
+            self._failing_since = state.now
+        failing_s = state.now - self._failing_since
+        state.declines_until = state.now + min(_DECLINE_FACTOR * failing_s, _DECLINE_MAX_S)
 
     def _is_catching_up(self, transfer: Transfer, group: Group) -> bool:
         state, peer = self._state, transfer.peer

@@ -255,11 +255,14 @@ class Replicator:
             self.state.unsaved |= dict.fromkeys(self.state.groups.values())
 
     def set_refusing(self, is_refusing: bool, *, is_short: bool) -> None:
-        """Set whether other nodes should lead, because this one refuses all or some writes."""
+        """Sets whether this node refuses all or some writes, and announces if others should lead.
+
+        Call it periodically, because it also acts on `NodeState.declines_until`.
+        """
         state = self.state
         before = state.leaderships()
         state.is_refusing, state.is_short = is_refusing, is_short
-        if not (is_refusing or is_short or state.is_resigning):
+        if not (is_refusing or is_short or state.is_resigning or state.now < state.declines_until):
             state.declining_since = None
         elif state.declining_since is None:
             state.declining_since = state.now

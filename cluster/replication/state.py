@@ -110,6 +110,8 @@ class NodeState:
     """How often a voter got out of sync."""
     declining_since: float | None = None
     """When this node began to decline leadership; None if it accepts leadership."""
+    declines_until: float = float("-inf")
+    """The node declines leadership until then, because it has failed to send snapshots."""
     is_resigning: bool = False
     is_refusing: bool = False
     """This node refuses its clients' writes."""

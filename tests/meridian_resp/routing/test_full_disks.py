@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import errno
+from random import Random
+
 import pytest
 import trio
 from trio.abc import Clock
 
 from cluster.overview import Overview
+from tests.harness.failing_files import FailWhile
+from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.meridian_resp.routing.test_disk_space import fill, follow
 from tests.meridian_resp.server.test_disk_reserve import CAPACITY, SIZES
 from tests.sim.datacenter_servers import reports_of
+from tests.sim.replication.maps import Maps
 
 A = KEYS[1]
 VALUE = "x" * 40_000
@@ -167,6 +174,51 @@ async def test_a_node_whose_disk_is_almost_full_hands_over(autojump_clock: Clock
         assert not seen.moves().items
         (trouble,) = seen.disk_troubles()
         assert "the disk is almost full" in trouble
+
+
+@pytest.mark.parametrize("lacks_room_for", ["snapshot", "flush", "segment", "manifest"])
+async def test_a_partition_moves_although_its_leader_cannot_make_a_snapshot(
+    servers: JoinedServers, autojump_clock: Clock, lacks_room_for: str
+) -> None:
+    """The leader has too little data for a reserve, and its log still takes writes."""
+    maps, files = Maps.starting_with(servers.map), servers[1].files
+    failing = {"segment": ("preallocate", ".wal"), "manifest": ("append", "MANIFEST")}
+    call, kind = failing.get(lacks_room_for, ("create", ".sst"))
+    if lacks_room_for == "snapshot":
+        await fill(servers)
+    files.on_call = FailWhile(errno.ENOSPC, lambda called, name: called == call and kind in name)
+    if lacks_room_for == "segment":
+        await servers.ask(1, f"SET {KEYS[2]} 1", "SAVE")
+        maps.split(1)  # a snapshot must have the new slots, so it needs a flush
+        await follow(servers, maps)
+    assert await servers.ask(1, f"SET {A} 2") == "OK"
+    assert servers[1].engine.trouble is None
+    others = [node_id(number) for number in (4, 2, 3)]
+    for number in maps.newest.partitions:
+        maps.move(number, others)
+    for _ in range(5):
+        await follow(servers, maps)
+    assert all(set(part.voters) == set(others) for part in maps.newest.partitions.values())
+    assert await servers.ask(4, f"CONSISTENCY ONE GET {A}") == "2"
+
+
+@pytest.mark.slow
+async def test_a_preferred_leader_without_room_lets_a_slow_transfer_finish(
+    autojump_clock: Clock,
+) -> None:
+    """Each return of the leadership restarts the transfer, which takes 24 s."""
+    async with joined(4, transfer_throughput_mb=1) as servers:
+        for key in range(12):
+            await servers.ask(1, f"SET {{{A}}}{key} {Random(key).randbytes(1 << 19).hex()}")
+        maps = await fill(servers)
+        servers[1].files.on_call = FailWhile(errno.ENOSPC, lambda called, name: ".sst" in name)
+        maps.move(1, map(node_id, (1, 2, 4)))
+        for _ in range(13):
+            await follow(servers, maps)
+        assert node_id(4) in maps.newest.partitions[1].voters
+        servers[1].files.on_call = None
+        await trio.sleep(60)
+        await servers.settle()
 
 
 async def test_the_status_does_not_advise_deletions_for_slow_flushes(
