@@ -98,6 +98,8 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
     old = [
         log for n, log in store.logs.items() if n not in continued and slots & SlotSet(log.slots)
     ]
+    if _must_be_saved(state, old):
+        return
     slots &= SlotSet.union(SlotSet(log.slots) for log in old)
     damaged = SlotSet.union(group.slots for group in state.copies.values() if group.is_damaged)
     for log in old:
@@ -127,6 +129,17 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
                 detach(state, state.copies[log.group])
         for group in state.attach_all():
             group.is_damaged = bool(group.slots & damaged)
+
+
+def _must_be_saved(state: NodeState, logs: list[GroupLog]) -> bool:
+    """Whether one of these logs needs a safety copy before it is replaced. Asks for that copy."""
+    for log in logs:
+        group = state.copies.get(log.group)
+        if group is not None and group.is_contradicted:
+            group.is_contradicted = False  # `held_drops` has the mark until the copy is made
+            state.held_drops.add(log.group)
+            state.wake_background()
+    return any(log.group in state.held_drops for log in logs)
 
 
 def _first_states(

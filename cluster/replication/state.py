@@ -130,7 +130,7 @@ class NodeState:
     dropping: dict[int, int] = attrs.field(factory=dict)
     """Groups to remove from the store, each with the number of the save that it waits for."""
     held_drops: set[int] = attrs.field(factory=set)
-    """The groups in `dropping` that also wait for a safety copy (cluster/safety_copies.py)."""
+    """Groups that stay in the store until a safety copy is made (cluster/safety_copies.py)."""
     needing: dict[Group, None] = attrs.field(factory=dict)
     """Groups that need a snapshot from their leader."""
     installing: dict[int, SlotSet] = attrs.field(factory=dict)

@@ -8,11 +8,14 @@ from random import Random
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
 from cluster.errors import ClusterStopped
 from cluster.metadata.commands import AcceptOldCopy
 from cluster.metadata.member_changes import accept_old_copy
+from cluster.metadata.values import ERA
+from cluster.slots import SlotSet, slot_of
 from cluster.transfers import RECLAIM_AFTER_S
 from storage.engine import Engine
 from storage.keys import is_system_key, user_key_of
@@ -352,6 +355,27 @@ async def test_a_partition_that_has_left_the_map_is_kept_until_it_is_saved(
     await start_without_room(servers)
     await check_saved_once_there_is_room(servers, autojump_clock)
     assert keys_of(servers[3].engine) == set()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_failover_that_divides_a_copy_waits_until_it_is_saved(
+    restarts: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await restore_majority(servers)
+    maps = await start_without_room(servers)
+    whole = replace(maps.newest.partitions[1], configuration=ERA)
+    lost = SlotSet.of([slot_of(KEYS[1].encode())])
+    kept = replace(whole, number=4, parent=1, slots=whole.slots - lost, voters=(node_id(3),))
+    first = (node_id(1),)
+    parent = replace(whole, slots=lost, voters=first, placements=(("dc1", first),))
+    maps.change(parent, kept, next_partition=5)
+    await follow(servers, maps)
+    if restarts:
+        servers.kill(3)
+        await start_without_room(servers)
+    await check_saved_once_there_is_room(servers, autojump_clock)
+    await follow(servers, maps)
+    assert await servers.ask(3, f"GET {MANY[0]}") == "1"
 
 
 async def test_a_failed_safety_copy_is_repeated_in_the_directory_that_the_error_names(
