@@ -203,6 +203,8 @@ class Flusher:
             return False
         seals = seal_groups.together(covered, self._store.options.segment_bytes)
         if not seals:
+            if self._store.seals and self._store.log.writer is None:  # see `_covered`
+                self.failures, self.failure = self.failures + 1, self._store.refusal
             return not self._store.seals  # a rewrite of the log may have replaced them
         self._resting_since = None
         self._under_way = seals

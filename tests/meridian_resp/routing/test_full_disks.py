@@ -99,6 +99,26 @@ async def test_reads_work_after_a_restart_on_full_disks(
     assert await servers.ask(4, f"GET {A}") == "1"
 
 
+async def test_save_fails_on_a_node_that_has_started_without_room_for_its_log(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"SET {A} 1")
+    disk = servers.back_up(2)
+    servers.kill(2)
+    full = FailWhile(errno.ENOSPC, lambda called, name: called == "preallocate" and ".wal" in name)
+    disk[0].on_call = full
+    servers.restore(2, disk)
+    await servers.start(2)
+    client = servers.connect(2)
+    client.send("SAVE")
+    await trio.sleep(15)
+    (refusal,) = await client.take()
+    assert "No space left" in refusal
+    full.active = False
+    await trio.sleep(15)
+    assert await servers.ask(2, "SAVE") == "OK"
+
+
 async def test_stopping_nodes_do_not_count_as_full(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
