@@ -22,7 +22,7 @@ from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.placement.planning import awaited_nodes, new_voters
 from cluster.replication.remote import extend_report
 from cluster.replication.state import NodeState
-from cluster.reports import CopiesReport, DiskReport, NodeReport, PartitionReport
+from cluster.reports import FAILED_SNAPSHOTS, CopiesReport, DiskReport, NodeReport, PartitionReport
 from cluster.slots import SlotSet
 
 #: Assumed for estimates: what one node receives per second, and the fixed cost of a copy.
@@ -210,12 +210,15 @@ class Overview:
 
     def disk_troubles(self) -> list[str]:
         """Returns a sentence for each node whose disk is full, too slow or failing."""
-        return [
-            f"node {member.label} refuses some or all writes: {report.trouble}. Check the free "
-            "space, speed and errors of its disk"
-            for node, member in self._map.members.items()
-            if isinstance(report := self._reports.get(node), DiskReport)
-        ]
+        sentences = []
+        for node, member in self._map.members.items():
+            if isinstance(report := self._reports.get(node), DiskReport):
+                text = report.trouble
+                if text != FAILED_SNAPSHOTS:
+                    text = f"refuses some or all writes: {text}"
+                advice = "Check the free space, speed and errors of its disk"
+                sentences.append(f"node {member.label} {text}. {advice}")
+        return sentences
 
     def datacenters(self) -> list[Datacenter]:
         return _datacenters(self._map, self._map.partitions.values(), self._reports.values())

@@ -10,6 +10,8 @@ from cluster.slots import SlotSet
 COPIES_PROTOCOL = 9
 #: The first protocol version with `DiskReport`.
 DISK_PROTOCOL = 10
+#: The only `DiskReport.trouble` of a node that accepts all writes.
+FAILED_SNAPSHOTS = "has recently failed to send snapshots, and lets other nodes lead for now"
 
 
 class PartitionReport(Value, frozen=True):

@@ -19,6 +19,7 @@ from cluster.replication.state import NodeState
 from cluster.reports import (
     COPIES_PROTOCOL,
     DISK_PROTOCOL,
+    FAILED_SNAPSHOTS,
     CopiesReport,
     CopyReport,
     DiskReport,
@@ -58,6 +59,8 @@ def extend_report(state: NodeState, report: NodeReport, trouble: str | None = No
         held=tuple(_report_copies(state)),
         remote=tuple(_report_remote(state)),
     )
+    if not trouble and state.now < state.declines_until:
+        trouble = FAILED_SNAPSHOTS
     if trouble and current.protocol >= DISK_PROTOCOL:
         return DiskReport(**asdict(extended), trouble=trouble)
     return extended

@@ -241,6 +241,26 @@ async def test_a_preferred_leader_without_room_lets_a_slow_transfer_finish(
         await servers.settle()
 
 
+async def test_the_status_names_a_node_that_cannot_make_snapshots(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """Its leaderships do not count as moves, or `meridian-ctl` would wait for their return."""
+    maps = await fill(servers)
+    servers[1].files.on_call = FailWhile(errno.ENOSPC, lambda called, name: ".sst" in name)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    for _ in range(10):
+        await follow(servers, maps)
+        if node_id(4) in servers.map.partitions[1].voters:
+            break
+    seen = overview(servers)
+    assert seen.partitions[0].leader != node_id(1)
+    assert not seen.moves().items
+    (trouble,) = seen.disk_troubles()
+    assert "snapshots" in trouble and "refuses" not in trouble
+    await trio.sleep(60)
+    assert not overview(servers).disk_troubles()
+
+
 async def test_the_status_does_not_advise_deletions_for_slow_flushes(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
