@@ -19,7 +19,7 @@ class Link:
 
     peer: str
     is_declining: bool = False
-    """The peer declines leadership transfers, because it is stopping or refuses writes."""
+    """The peer declines leadership: it is stopping, refuses writes, or cannot make snapshots."""
     is_short: bool = False
     """The peer's disk is almost full."""
     is_refusing: bool = False

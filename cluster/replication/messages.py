@@ -117,7 +117,7 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
     led: list[tuple[GroupNumber, Term]]
     lost: list[tuple[GroupNumber, Term]]
     is_declining: bool = False
-    """The sender declines leadership transfers, because it is stopping or refuses writes."""
+    """The sender declines leadership: it is stopping, refuses writes, or cannot make snapshots."""
     is_refusing: bool = False
     """The sender refuses writes. Builds before version 9 neither send nor read this field."""
     is_short: bool = False

@@ -83,12 +83,24 @@ def _hand_back(state: NodeState) -> None:
                 continue
         else:
             continue
-        for link in map(state.links.get, successors):
-            if link in group.in_sync and state.is_alive(link.peer):
-                if (link.is_declining or group.number in link.damaged) and not is_removed:
-                    continue
-                hand_over(state, group, link)
-                break
+        links = [
+            link
+            for link in map(state.links.get, successors)
+            if link in group.in_sync and state.is_alive(link.peer)
+        ]
+        if not is_removed:
+            links = _find_willing(state, [it for it in links if group.number not in it.damaged])
+        if links:
+            hand_over(state, group, links[0])
+
+
+def _find_willing(state: NodeState, links: list[Link]) -> list[Link]:
+    """Returns the peers that should rather lead than this node."""
+    willing = [link for link in links if not link.is_declining]
+    if willing or not (state.is_refusing or state.is_short):
+        return willing
+    # A peer that declines because its snapshots have failed still accepts writes.
+    return [link for link in links if not (link.is_refusing or link.is_short)]
 
 
 def hand_over(state: NodeState, group: Group, successor: Link) -> None:

@@ -241,6 +241,29 @@ async def test_a_preferred_leader_without_room_lets_a_slow_transfer_finish(
         await servers.settle()
 
 
+async def test_a_full_leader_hands_over_to_nodes_whose_snapshots_have_failed(
+    autojump_clock: Clock,
+) -> None:
+    """These nodes decline leadership for minutes after they have got room."""
+    async with joined(4, storage=SIZES, disk_reserve_mb=1) as servers:
+        maps = await fill(servers)
+        no_room = FailWhile(errno.ENOSPC, lambda called, name: ".sst" in name)
+        for number in (1, 2, 3):
+            servers[number].files.on_call = no_room
+        maps.move(1, map(node_id, (1, 2, 3, 4)))
+        for _ in range(10):
+            await follow(servers, maps)
+        servers.kill(4)
+        no_room.active = False
+        leader = overview(servers).partitions[0].leader
+        (full,) = [servers[n] for n in (1, 2, 3) if node_id(n) == leader]
+        full.files.capacity = sum(map(full.files.size, full.files.names()))
+        await servers.ask(1, *[f"SET {{{A}}}{key} {VALUE}" for key in range(8)])
+        await trio.sleep(5)
+        assert full.engine.trouble
+        assert await servers.ask(1, f"SET {A} 1") == "OK"
+
+
 async def test_the_status_names_a_node_that_cannot_make_snapshots(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
