@@ -24,6 +24,8 @@ class Link:
     """The peer's disk is almost full."""
     is_refusing: bool = False
     """The peer refuses writes."""
+    is_last_resort: bool = False
+    """The peer declines only because its snapshots have failed, so it could lead."""
 
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0

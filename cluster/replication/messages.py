@@ -122,6 +122,8 @@ class Leaderships(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """The sender refuses writes. Builds before version 9 neither send nor read this field."""
     is_short: bool = False
     """The sender's disk is almost full. Builds before version 10 neither send nor read this."""
+    is_last_resort: bool = False
+    """The sender declines only because its snapshots have failed. Older builds skip this."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):

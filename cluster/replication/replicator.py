@@ -262,7 +262,13 @@ class Replicator:
         state = self.state
         before = state.leaderships()
         state.is_refusing, state.is_short = is_refusing, is_short
-        if not (is_refusing or is_short or state.is_resigning or state.now < state.declines_until):
+        self._update_declining(before)
+
+    def _update_declining(self, before: Leaderships) -> None:
+        """Decides whether this node declines leadership, and announces what has changed."""
+        state = self.state
+        is_unable = state.is_refusing or state.is_short or state.is_resigning
+        if not (is_unable or state.now < state.declines_until):
             state.declining_since = None
         elif state.declining_since is None:
             state.declining_since = state.now
@@ -292,8 +298,9 @@ class Replicator:
 
     def resign(self) -> None:
         """Hand over all leaderships in the next ticks, and campaign no more."""
+        before = self.state.leaderships()
         self.state.is_resigning = True
-        self.set_refusing(self.state.is_refusing, is_short=self.state.is_short)
+        self._update_declining(before)
         self.state.timers_at = self.state.now
 
     @property

@@ -365,7 +365,9 @@ class NodeState:
         is_complete: bool = False,
     ) -> Leaderships:
         """Returns the announcement of these (group, term), and of what this node refuses."""
-        refusals = self.declining_since is not None, self.is_refusing, self.is_short
+        is_declining = self.declining_since is not None
+        is_able = not (self.is_refusing or self.is_short or self.is_resigning)
+        refusals = is_declining, self.is_refusing, self.is_short, is_declining and is_able
         return Leaderships(is_complete, list(led), list(lost), *refusals)
 
     def end_hand_over(self, group: Group) -> None:

@@ -99,8 +99,7 @@ def _find_willing(state: NodeState, links: list[Link]) -> list[Link]:
     willing = [link for link in links if not link.is_declining]
     if willing or not (state.is_refusing or state.is_short):
         return willing
-    # A peer that declines because its snapshots have failed still accepts writes.
-    return [link for link in links if not (link.is_refusing or link.is_short)]
+    return [link for link in links if link.is_last_resort]
 
 
 def hand_over(state: NodeState, group: Group, successor: Link) -> None:

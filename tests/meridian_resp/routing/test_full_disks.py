@@ -264,6 +264,20 @@ async def test_a_full_leader_hands_over_to_nodes_whose_snapshots_have_failed(
         assert await servers.ask(1, f"SET {A} 1") == "OK"
 
 
+async def test_a_full_leader_does_not_hand_over_to_a_stopping_node(autojump_clock: Clock) -> None:
+    """That node never campaigns, and no command runs during a hand-over."""
+    async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
+        await servers.ask(1, *[f"SET {{{A}}}{key} {VALUE}" for key in range(4)])
+        await servers[2].serving.prepare_stop()
+        for number in (3, 1):
+            files = servers[number].files
+            files.capacity = sum(map(files.size, files.names())) + 200_000
+        await trio.sleep(3)
+        assert servers[1].engine.trouble
+        with trio.fail_after(0.5):
+            assert await servers.ask(1, f"STRLEN {{{A}}}0") == len(VALUE)
+
+
 async def test_the_status_names_a_node_that_cannot_make_snapshots(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
