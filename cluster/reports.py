@@ -10,7 +10,8 @@ from cluster.slots import SlotSet
 COPIES_PROTOCOL = 9
 #: The first protocol version with `DiskReport`.
 DISK_PROTOCOL = 10
-#: The only `DiskReport.trouble` of a node that accepts all writes.
+#: The only `DiskReport.trouble` of a node that accepts all writes. Other nodes compare this text,
+#: so it must not be reworded.
 FAILED_SNAPSHOTS = "has recently failed to send snapshots, and lets other nodes lead for now"
 
 
@@ -85,6 +86,9 @@ class CopiesReport(NodeReport, frozen=True):
 
 
 class DiskReport(CopiesReport, frozen=True):
-    """The report of a node whose disk is full or failing. `trouble` is a text for operators."""
+    """The report of a node whose disk is full or failing, or whose snapshots have failed.
+
+    `trouble` is a text for operators.
+    """
 
     trouble: str = ""

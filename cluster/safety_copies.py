@@ -76,8 +76,8 @@ class ContradictedCopies:
         self._reported: dict[int, tuple[int, int]] = {}
         self._failure = ("", "")
         self._retry_at = float("-inf")
-        #: Of the copy that keeps failing. The operator may replace its directory by a link.
-        self._number: int | None = None
+        #: The N of `safety-copy-N` while that copy fails. The operator may put a link there.
+        self._directory_number: int | None = None
 
     def save(self) -> None:
         """Must be called before a snapshot is installed. Blocks while it makes a copy.
@@ -102,14 +102,14 @@ class ContradictedCopies:
             self._saved = ends
 
     def release_drops(self) -> None:
-        """Lets the core drop such copies once they are saved. Blocks while it makes a copy."""
+        """Makes the safety copy that `held_drops` waits for, then clears that set. Blocks."""
         state = self._state
         if not state.held_drops or state.now < self._retry_at:
             return
         try:
             self.save()
         except SafetyCopyError as failure:
-            logger.error("Partitions that have moved away cannot be dropped: %s", failure)
+            logger.error("Writes that the leaders lack cannot be discarded yet: %s", failure)
         else:
             state.held_drops.clear()
             state.review()
@@ -117,15 +117,15 @@ class ContradictedCopies:
     def _save_unless_failing(self) -> None:
         if self._state.now < self._retry_at:
             raise SafetyCopyError(*self._failure)
-        if self._number is None:
-            self._number = self._engine.appended_offset
+        if self._directory_number is None:
+            self._directory_number = self._engine.appended_offset
         try:
-            _save(self._engine, self._number)
+            _save(self._engine, self._directory_number)
         except SafetyCopyError as failure:
             self._failure = failure.directory, failure.reason
             self._retry_at = self._state.now + _RETRY_S
             raise
-        self._number = None
+        self._directory_number = None
 
 
 def log_safety_copies(directory: str) -> None:

@@ -63,8 +63,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SPARE_POLL_S = 0.01
-#: How long an impatient caller of `flush` waits for the next attempt to succeed.
-FLUSH_PATIENCE_S = 2.0
+#: How often `flush` checks for a new failure, unless `is_patient`.
+FLUSH_POLL_S = 2.0
 
 
 class Engine:
@@ -292,8 +292,8 @@ class Engine:
         The engine repeats a failed flush until it succeeds, whether the caller waits or not.
 
         Raises:
-            WriteRefusedError: the memtable cannot be sealed now. Unless `is_patient`, also if the
-                flush keeps failing.
+            WriteRefusedError: the memtable cannot be sealed now. Unless `is_patient`, also if an
+                attempt fails meanwhile, and no other one has begun.
         """
         target = self.store.log.appended_offset
         self.space.resume_rewrites()
@@ -318,7 +318,7 @@ class Engine:
         # Only new failures count: the operator may have made room since the last attempt.
         before = self._flusher.failures, self._installer.failures
         while True:
-            with trio.move_on_after(FLUSH_PATIENCE_S):
+            with trio.move_on_after(FLUSH_POLL_S):
                 await self._flusher.wait_flushed(number)
                 return
             if self.flush_failure and (self._flusher.failures, self._installer.failures) != before:

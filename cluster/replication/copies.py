@@ -98,7 +98,10 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
     old = [
         log for n, log in store.logs.items() if n not in continued and slots & SlotSet(log.slots)
     ]
-    if _must_be_saved(state, old):
+    for log in old:
+        if log.group in state.copies and state.copies[log.group].is_contradicted:
+            state.hold_drop(log.group)
+    if any(log.group in state.held_drops for log in old):
         return
     slots &= SlotSet.union(SlotSet(log.slots) for log in old)
     damaged = SlotSet.union(group.slots for group in state.copies.values() if group.is_damaged)
@@ -129,17 +132,6 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
                 detach(state, state.copies[log.group])
         for group in state.attach_all():
             group.is_damaged = bool(group.slots & damaged)
-
-
-def _must_be_saved(state: NodeState, logs: list[GroupLog]) -> bool:
-    """Whether one of these logs needs a safety copy before it is replaced. Asks for that copy."""
-    for log in logs:
-        group = state.copies.get(log.group)
-        if group is not None and group.is_contradicted:
-            group.is_contradicted = False  # `held_drops` has the mark until the copy is made
-            state.held_drops.add(log.group)
-            state.wake_background()
-    return any(log.group in state.held_drops for log in logs)
 
 
 def _first_states(
@@ -225,8 +217,7 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
             continue
         if layout.is_given_up(number) or _is_replaceable(state, layout, group):
             if group.is_contradicted:
-                state.held_drops.add(number)
-                state.wake_background()
+                state.hold_drop(number)
             detach(state, group)
             state.dropping[number] = state.save_number + 1
 

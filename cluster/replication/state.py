@@ -209,13 +209,12 @@ class NodeState:
             group = self.find(number)
             if group is None:
                 if number in self.records and self.records[number].is_contradicted:
-                    self.held_drops.add(number)
+                    self.hold_drop(number)
                 self.dropping[number] = 0
             elif group.is_contradicted and group.floor >= (log.last_term, log.last):
                 # This log was given up before the restart. Its configuration may list this node
                 # as a voter, so it could win an election if the map wants a copy here again.
-                group.is_contradicted = False
-                self.held_drops.add(number)
+                self.hold_drop(number)
                 self.dropping[number] = 0
             else:
                 self.attach(group, log)
@@ -287,6 +286,13 @@ class NodeState:
         if is_contradicted != group.is_contradicted:
             group.is_contradicted = is_contradicted
             self.save(group)
+
+    def hold_drop(self, number: int) -> None:
+        """Keeps a contradicted log in the store, and asks for its safety copy."""
+        if group := self.groups.get(number):
+            group.is_contradicted = False  # `held_drops` has the mark until the copy is made
+        self.held_drops.add(number)
+        self.wake_background()
 
     def save(self, group: Group) -> None:
         """Saves term, vote and boot id with the next journal record."""

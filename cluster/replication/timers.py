@@ -65,14 +65,14 @@ def _hand_back(state: NodeState) -> None:
     """Gives leaderships back to the preferred leaders, or away if this node should not lead."""
     options, now = state.options, state.now
     refused_since = state.declining_since if state.refused_since is None else state.refused_since
-    is_refusing = refused_since is not None and now >= refused_since + options.election_timeout_s
+    is_declining = refused_since is not None and now >= refused_since + options.election_timeout_s
     for group in state.copies.values():
         if len(state.hand_overs) >= options.hand_overs_max and not state.is_resigning:
             return
         if not group.in_sync or not group.is_serving:
             continue
         is_removed = state.name not in group.replicas and not group.fsync_tick
-        if is_refusing or is_removed or state.is_resigning or group.is_damaged:
+        if is_declining or is_removed or state.is_resigning or group.is_damaged:
             successors = group.replicas
         elif now >= group.in_sync_at + options.hand_back_after_s and group.is_settled:
             successors = group.members[:1]

@@ -87,7 +87,7 @@ class CopiesReply(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class DiskReply(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Replaces `CopiesReply` while the disk is full or failing; protocol version 10."""
+    """Replaces `CopiesReply` while the node has a `DiskReport`; protocol version 10."""
 
     token: int
     report: DiskReport

@@ -205,6 +205,7 @@ class Flusher:
         if not seals:
             if self._store.seals and self._store.log.writer is None:  # see `_covered`
                 self.failures, self.failure = self.failures + 1, self._store.refusal
+                logger.error("a flush needs the next log segment: %s", self.failure)
             return not self._store.seals  # a rewrite of the log may have replaced them
         self._resting_since = None
         self._under_way = seals
