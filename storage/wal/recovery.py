@@ -259,19 +259,25 @@ def reopen_last(
     cluster node on a full disk also reuses a full or overrun one, because an election appends to
     the log. A single server does not, because flushing the segment may make room.
 
+    On a full disk, the unused rest of the segment is kept if it has only zeros. Freed blocks may
+    not be available again, for example above a quota.
+
     Raises:
         OSError: the segment could not be opened or preallocated.
     """
     if not recovered.segments:
         return None
     last = recovered.segments[-1]
-    is_needed = recovered.groups.is_used and files.free_bytes() < segment_bytes
+    is_full = files.free_bytes() < segment_bytes
+    is_needed = recovered.groups.is_used and is_full
     if last.end_position > (segment_bytes * 3 // 2 if is_needed else segment_bytes * 3 // 4):
         return None
     file = files.open_append(segment_name(last.header.number))
     try:
-        file.truncate(last.end_position)
-        file.preallocate(segment_bytes)
+        has_room = file.position >= segment_bytes
+        if not (is_full and has_room and _is_zero_from(file, last.end_position)):
+            file.truncate(last.end_position)
+            file.preallocate(segment_bytes)
         file.sync()
     except OSError:
         file.close()
@@ -317,6 +323,14 @@ def _holds_bytes(files: SegmentFiles, name: str) -> bool:
     """
     head = files.read(name, HEADER_BYTES, _WRITE_BYTES)
     return head != bytes(len(head))
+
+
+def _is_zero_from(file: File, position: int) -> bool:
+    while chunk := file.read_at(position, _WRITE_BYTES):
+        if chunk != bytes(len(chunk)):
+            return False
+        position += len(chunk)
+    return True
 
 
 def _settle(

@@ -18,7 +18,7 @@ from storage.wal.reader import SegmentReader
 from storage.wal.recovery import RecoveredLog, recover_log, reopen_last
 from storage.wal.writer import SegmentWriter
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
-from tests.harness.failing_files import crash_at, fail_at
+from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
 
 def payload(number: int) -> bytes:
@@ -203,6 +203,29 @@ def test_a_cluster_node_on_a_full_disk_reopens_an_overrun_segment() -> None:
     assert writer is not None and writer.position > 2048
     writer.append(payload(35))
     assert found(log.recover()) == list(range(1, 36))
+
+
+def test_a_restart_keeps_the_room_of_the_log_on_a_disk_that_gives_none_back() -> None:
+    """That happens above a quota, or if root has used the blocks that are reserved for it."""
+    log = Log()
+    log.segment(1, [1, 2])
+    log.files.capacity = 2048
+    log.files.on_call = FailWhile(errno.ENOSPC, lambda called, name: called == "preallocate")
+    writer = reopen_last(log.files, log.recover(), 2048)
+    assert writer is not None
+    writer.append(payload(3))
+    assert found(log.recover()) == [1, 2, 3]
+
+
+def test_dropped_records_do_not_return_on_a_full_disk() -> None:
+    log = Log()
+    log.segment(1, [1, 2, 3])
+    log.damage(1, log.positions[1] + 30)
+    log.files.capacity = 2048
+    writer = reopen_last(log.files, log.recover(), 2048)
+    assert writer is not None
+    writer.append(payload(4))
+    assert found(log.recover()) == [1, 4]
 
 
 def test_power_failure_while_segments_are_dropped() -> None:
