@@ -267,8 +267,7 @@ class Replicator:
     def _update_declining(self, before: Leaderships) -> None:
         """Decides whether this node declines leadership, and announces what has changed."""
         state = self.state
-        is_unable = state.is_refusing or state.is_short or state.is_resigning
-        if not (is_unable or state.now < state.declines_until):
+        if not (state.is_unfit or state.now < state.declines_until):
             state.declining_since = None
         elif state.declining_since is None:
             state.declining_since = state.now
@@ -307,7 +306,7 @@ class Replicator:
     def is_resigned(self) -> bool:
         """Whether this node leads no group that another one could take over."""
         return all(
-            link is None or link.is_declining
+            link is None or (link.is_declining and not link.is_last_resort)
             for group in self.state.copies.values()
             for link in (group.successor, *group.in_sync)
         )

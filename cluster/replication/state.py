@@ -372,9 +372,14 @@ class NodeState:
     ) -> Leaderships:
         """Returns the announcement of these (group, term), and of what this node refuses."""
         is_declining = self.declining_since is not None
-        is_able = not (self.is_refusing or self.is_short or self.is_resigning)
-        refusals = is_declining, self.is_refusing, self.is_short, is_declining and is_able
+        is_last_resort = is_declining and not self.is_unfit
+        refusals = is_declining, self.is_refusing, self.is_short, is_last_resort
         return Leaderships(is_complete, list(led), list(lost), *refusals)
+
+    @property
+    def is_unfit(self) -> bool:
+        """Whether this node is stopping or refuses some writes, so that others should lead."""
+        return self.is_refusing or self.is_short or self.is_resigning
 
     def end_hand_over(self, group: Group) -> None:
         """Ends a leadership transfer. This node resumes serving if it is still the leader."""

@@ -89,15 +89,16 @@ def _hand_back(state: NodeState) -> None:
             if link in group.in_sync and state.is_alive(link.peer)
         ]
         if not is_removed:
-            links = _find_willing(state, [it for it in links if group.number not in it.damaged])
+            links = _find_willing(state, group, links)
         if links:
             hand_over(state, group, links[0])
 
 
-def _find_willing(state: NodeState, links: list[Link]) -> list[Link]:
-    """Returns the peers that should rather lead than this node."""
+def _find_willing(state: NodeState, group: Group, links: list[Link]) -> list[Link]:
+    """Returns the peers that should rather lead the group than this node."""
+    links = [link for link in links if group.number not in link.damaged]
     willing = [link for link in links if not link.is_declining]
-    if willing or not (state.is_refusing or state.is_short):
+    if willing or not (state.is_unfit or group.is_damaged):
         return willing
     return [link for link in links if link.is_last_resort]
 

@@ -10,10 +10,12 @@ import trio
 from trio.abc import Clock
 
 from cluster.overview import Overview
+from storage.records import encode_string
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.meridian_resp.routing.test_disk_space import fill, follow
+from tests.meridian_resp.routing.test_repair import compare, corrupt
 from tests.meridian_resp.server.test_disk_reserve import CAPACITY, SIZES
 from tests.sim.datacenter_servers import reports_of
 from tests.sim.replication.maps import Maps
@@ -241,22 +243,52 @@ async def test_a_preferred_leader_without_room_lets_a_slow_transfer_finish(
         await servers.settle()
 
 
+async def fail_all_snapshots(servers: JoinedServers) -> int:
+    """Lets all voters of `A` decline leadership for minutes, although they have room again.
+
+    Returns the number of the leader.
+    """
+    maps = await fill(servers)
+    no_room = FailWhile(errno.ENOSPC, lambda called, name: ".sst" in name)
+    for number in (1, 2, 3):
+        servers[number].files.on_call = no_room
+    maps.move(1, map(node_id, (1, 2, 3, 4)))
+    for _ in range(10):
+        await follow(servers, maps)
+    servers.kill(4)
+    no_room.active = False
+    leader = overview(servers).partitions[0].leader
+    return next(number for number in (1, 2, 3) if node_id(number) == leader)
+
+
+async def test_a_stopping_leader_hands_over_to_nodes_whose_snapshots_have_failed(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4, storage=SIZES, disk_reserve_mb=1) as servers:
+        leader = await fail_all_snapshots(servers)
+        await servers[leader].serving.prepare_stop()
+        assert overview(servers).partitions[0].leader not in (None, node_id(leader))
+
+
+async def test_a_damaged_leader_hands_over_to_nodes_whose_snapshots_have_failed(
+    autojump_clock: Clock,
+) -> None:
+    """Only a follower can be repaired."""
+    async with joined(4, storage=SIZES, disk_reserve_mb=1) as servers:
+        leader = await fail_all_snapshots(servers)
+        assert await servers.ask(1, f"SET {A} right") == "OK"
+        await trio.sleep(1)
+        corrupt(servers, leader, encode_string(1, b"wrong"))
+        assert (await compare(servers))["wrong"] == 1
+        await trio.sleep(10)
+        assert await compare(servers) == {"equal": 3}
+
+
 async def test_a_full_leader_hands_over_to_nodes_whose_snapshots_have_failed(
     autojump_clock: Clock,
 ) -> None:
-    """These nodes decline leadership for minutes after they have got room."""
     async with joined(4, storage=SIZES, disk_reserve_mb=1) as servers:
-        maps = await fill(servers)
-        no_room = FailWhile(errno.ENOSPC, lambda called, name: ".sst" in name)
-        for number in (1, 2, 3):
-            servers[number].files.on_call = no_room
-        maps.move(1, map(node_id, (1, 2, 3, 4)))
-        for _ in range(10):
-            await follow(servers, maps)
-        servers.kill(4)
-        no_room.active = False
-        leader = overview(servers).partitions[0].leader
-        (full,) = [servers[n] for n in (1, 2, 3) if node_id(n) == leader]
+        full = servers[await fail_all_snapshots(servers)]
         full.files.capacity = sum(map(full.files.size, full.files.names()))
         await servers.ask(1, *[f"SET {{{A}}}{key} {VALUE}" for key in range(8)])
         await trio.sleep(5)
