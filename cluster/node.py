@@ -447,8 +447,11 @@ class ClusterNode:
             elif not saves:
                 await self._journal_wakeup.wait()
             elif await self._journal.write(write := saves.next_write()):
+                saves.is_failing = False
                 self._handle(events.Saved(write), self._io.monotonic())
                 self._flush()
+            else:
+                saves.is_failing = True
 
     async def _restart_plane(self, restart: events.Restart) -> None:
         opened = await self._journal.replace(

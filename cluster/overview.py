@@ -22,7 +22,7 @@ from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.placement.planning import awaited_nodes, new_voters
 from cluster.replication.remote import extend_report
 from cluster.replication.state import NodeState
-from cluster.reports import FAILED_SNAPSHOTS, CopiesReport, DiskReport, NodeReport, PartitionReport
+from cluster.reports import OTHER_TROUBLES, CopiesReport, DiskReport, NodeReport, PartitionReport
 from cluster.slots import SlotSet
 
 #: Assumed for estimates: what one node receives per second, and the fixed cost of a copy.
@@ -214,7 +214,7 @@ class Overview:
         for node, member in self._map.members.items():
             if isinstance(report := self._reports.get(node), DiskReport):
                 text = report.trouble
-                if text != FAILED_SNAPSHOTS:
+                if not text.startswith(OTHER_TROUBLES):
                     text = f"refuses some or all writes: {text}"
                 advice = "Check the free space, speed and errors of its disk"
                 sentences.append(f"node {member.label} {text}. {advice}")

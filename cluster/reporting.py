@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
-from cluster.reports import CopiesReport, DiskReport, NodeReport
+from cluster.reports import DISK_PROTOCOL, FAILED_JOURNAL, CopiesReport, DiskReport, NodeReport
 from cluster.requests import Done
 from cluster.transport.messages import CopiesReply, DiskReply, ReportReply, ReportRequest
 
@@ -79,7 +79,11 @@ class Reporting:
     def _own_report(self) -> NodeReport:
         state = self._state
         is_voter = state.log.is_leader or state.own_id in state.log.status.voters
-        return replace(state.data.report(), is_metadata_voter=is_voter)
+        report = replace(state.data.report(), is_metadata_voter=is_voter)
+        is_supported = state.map is not None and state.map.protocol >= DISK_PROTOCOL
+        if state.outbox.saves.is_failing and is_supported and type(report) is CopiesReport:
+            return DiskReport(**asdict(report), trouble=FAILED_JOURNAL)
+        return report
 
     def _finish(self) -> None:
         self.reports, self._ends_at = self._received, None

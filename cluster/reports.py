@@ -10,9 +10,12 @@ from cluster.slots import SlotSet
 COPIES_PROTOCOL = 9
 #: The first protocol version with `DiskReport`.
 DISK_PROTOCOL = 10
-#: The only `DiskReport.trouble` of a node that accepts all writes. Other nodes compare this text,
-#: so it must not be reworded.
 FAILED_SNAPSHOTS = "has recently failed to send snapshots, and lets other nodes lead for now"
+FAILED_JOURNAL = "cannot write its cluster journal, so it does not vote or give up partitions"
+FAILED_COPY = "has failed to copy partition"
+#: How `DiskReport.trouble` begins if the node's storage accepts all writes. Other nodes compare
+#: these texts, so they must not be reworded.
+OTHER_TROUBLES = (FAILED_SNAPSHOTS, FAILED_JOURNAL, FAILED_COPY)
 
 
 class PartitionReport(Value, frozen=True):

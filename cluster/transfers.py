@@ -36,6 +36,7 @@ from cluster.replication.messages import (
     TransferMessage,
 )
 from cluster.replication.state import NodeState
+from cluster.reports import FAILED_COPY
 from cluster.safety_copies import ContradictedCopies
 from storage.codec import checksum
 from storage.engine import Engine
@@ -145,12 +146,19 @@ class Transfers:
         #: Separate, so that a slow link to another datacenter delays no transfer at home.
         self._remote_senders = trio.Semaphore(1)
         self._has_transfer_failed = False
+        #: The last error of each group that still needs a snapshot.
+        self._troubles: dict[Group, str] = {}
         self._failing_since = 0.0
         #: Complete snapshots that wait for others. They are tried again like failed transfers.
         self._waiting: dict[Need, Transfer] = {}
         self._retry_at: dict[int, float] = {}
         self._count_wakeup = Wakeup()
         self._reclaim_wakeup = Wakeup()
+
+    @property
+    def trouble(self) -> str | None:
+        """A `DiskReport.trouble` if a snapshot that this node still needs could not be stored."""
+        return next(iter(self._troubles.values()), None)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -209,6 +217,9 @@ class Transfers:
 
     def _cancel_obsolete(self, nursery: trio.Nursery) -> None:
         state, now = self._state, trio.current_time()
+        self._troubles = {
+            group: it for group, it in self._troubles.items() if group in state.needing
+        }
         for transfer in self.sending.values():
             is_wanted = copies.may_send(state, transfer.peer, transfer.group, transfer.term)
             if not is_wanted or now > transfer.heard_at + _SILENCE_S:
@@ -361,6 +372,7 @@ class Transfers:
             )
             self._post(transfer.peer, TransferEnd(transfer.number))
             pause_s, self._has_transfer_failed = _AFTER_ERROR_S, True
+            self._troubles[need.group] = f"{FAILED_COPY} {transfer.group} and tries again: {error}"
             await self._remove_files(transfer)
         self._retry_at[transfer.group] = trio.current_time() + pause_s
         del self.receiving[transfer.group]

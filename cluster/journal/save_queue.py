@@ -45,6 +45,8 @@ class _Save:
 class SaveQueue:
     def __init__(self) -> None:
         self.queued_bytes = 0
+        #: The last write has failed.
+        self.is_failing = False
         self._saves: deque[_Save] = deque()
         self._rewritten_bytes = 0
         self._grown_bytes = 0

@@ -91,5 +91,5 @@ class SlotData:
         report = NodeReport(
             len(engine.groups.logs), tuple(partitions), round(self._commands_per_s())
         )
-        trouble = engine.trouble
+        trouble = engine.trouble or replicas.transfers.trouble
         return extend_report(replicas.core.state, report, trouble)

@@ -20,7 +20,17 @@ from cluster.journal.state_directory import open_state
 from cluster.metadata.commands import Proposal, SetConfigEpoch, SetSetting
 from cluster.node import ClusterNode, open_node
 from cluster.options import ClusterOptions, NodeLimits, TlsFiles
-from cluster.requests import ClusterRequestRefused, Done, Form, Meet, Reset, SetClientPort
+from cluster.overview import Overview
+from cluster.reports import CopiesReport
+from cluster.requests import (
+    ClusterRequestRefused,
+    CollectReports,
+    Done,
+    Form,
+    Meet,
+    Reset,
+    SetClientPort,
+)
 from cluster.transport.datagrams import bind_datagrams
 from cluster.transport.messages import MapReply, MapRequest, NodeStateRequest, ProposalRequest
 from cluster.transport.network import listen
@@ -132,6 +142,26 @@ async def test_an_answer_waits_until_a_failing_disk_works_again(tmp_path: Path) 
         after_crash = files.crash_clone(Random(1), "dropped")
     async with running(options_for(tmp_path), after_crash) as node:
         assert node.claims().config_epoch == 7
+
+
+async def test_a_node_reports_that_its_journal_cannot_be_written(tmp_path: Path) -> None:
+    async def troubles() -> list[str]:
+        await node.request(CollectReports())
+        current, reports = node.map(), node.statistics().control.reports
+        return Overview(current, current.members, reports).disk_troubles()
+
+    files, answers, data = CrashableFileSystem(), [], SimulatedData()
+    data.reported = CopiesReport()
+    async with running(options_for(tmp_path), files, data) as node:
+        await node.request(Form())
+        fault = break_disk(files)
+        node.request_nowait(SetSetting("a", "b"), answers.append)
+        await until(lambda: node.statistics().journal.failures >= 2)
+        (trouble,) = await troubles()
+        assert "cannot write its cluster journal" in trouble and "refuses" not in trouble
+        fault.active = False
+        await until(lambda: answers)
+        assert not await troubles()
 
 
 async def test_a_node_starts_and_saves_on_a_full_disk(tmp_path: Path) -> None:

@@ -330,6 +330,27 @@ async def test_the_status_names_a_node_that_cannot_make_snapshots(
     assert not overview(servers).disk_troubles()
 
 
+@pytest.mark.parametrize("remedy", ["room", "move back"])
+async def test_the_status_names_a_node_that_has_no_room_for_its_new_partition(
+    servers: JoinedServers, autojump_clock: Clock, remedy: str
+) -> None:
+    maps = await fill(servers)
+    servers[4].files.on_call = FailWhile(errno.ENOSPC, lambda called, name: ".sst" in name)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    for _ in range(3):
+        await follow(servers, maps)
+    (trouble,) = overview(servers).disk_troubles()
+    assert f"{servers.map.members[node_id(4)].label} has failed to copy partition 1" in trouble
+    assert "No space left" in trouble
+    if remedy == "room":
+        servers[4].files.on_call = None
+    else:
+        maps.move(1, map(node_id, (1, 2, 3)))
+    for _ in range(5):
+        await follow(servers, maps)
+    assert not overview(servers).disk_troubles()
+
+
 async def test_the_status_does_not_advise_deletions_for_slow_flushes(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
