@@ -19,6 +19,7 @@ LENGTH_SHOWN_MAX = 64
 #: Minimum length of abbreviated ids.
 ID_CHARACTERS_MIN = 8
 _GAP = "  "
+_ERASE_LINE = "\r\x1b[K"
 
 
 @attrs.frozen
@@ -55,13 +56,18 @@ def print_lines(lines: Iterable[Line], *, is_json: bool) -> None:
             text = line.as_json() if is_json else line.text
             if line.is_progress and is_terminal:
                 print(erase + text[: shutil.get_terminal_size().columns - 1], end="", flush=True)
-                erase = "\r\x1b[K"
+                erase = _ERASE_LINE
             elif text:
                 print(erase + text, flush=True)
                 erase = ""
     finally:
         if erase:
             print()
+
+
+def print_remark(text: str) -> None:
+    """Prints to standard error. On a terminal, the text replaces a line of progress."""
+    print((_ERASE_LINE if sys.stderr.isatty() else "") + text, file=sys.stderr)
 
 
 def readable(data: bytes, length_max: int | None = None) -> str:

@@ -23,6 +23,8 @@ class Pace:
     """Intervals and timeouts, with a replaceable clock."""
 
     interval_s: float = 0.5
+    #: Time without progress until the cause is shown, and until waiting fails.
+    slow_s: float = 10.0
     stuck_s: float = 300.0
     sleep: Callable[[float], None] = time.sleep
     clock: Callable[[], float] = time.monotonic
@@ -181,11 +183,17 @@ class _Bar:
         self._text = ""
         self._moves = Moves()
         self._progressed_at = pace.clock()
+        self._is_explained = False
 
     def update(self, status: Status) -> Iterator[Line]:
         moves, before, left = status.moves, self._moves, len(status.moves.items)
         if left != len(before.items) or moves.bytes_left < before.bytes_left:
-            self._progressed_at = self._pace.clock()
+            self._progressed_at, self._is_explained = self._pace.clock(), False
+        is_slow = left and self._pace.clock() - self._progressed_at > self._pace.slow_s
+        if is_slow and status.troubles and not self._is_explained:
+            self._is_explained, self._text = True, ""
+            lines = [f"! {trouble}" for trouble in status.troubles]
+            yield Line("\n".join(lines), {"troubles": status.troubles})
         self._moves, self._total = moves, max(self._total, left)
         text = _summary(moves, labels(status.names))
         if text != self._text:

@@ -103,3 +103,15 @@ def test_waiting_fails_without_progress() -> None:
         with Connection(server.address) as connection:
             with pytest.raises(Failure, match="nothing has moved for 300 s: node db3"):
                 list(wait_drained(Cluster(connection), B, pace))
+
+
+def test_waiting_shows_once_why_nothing_moves() -> None:
+    slept: list[float] = []
+    pace = Pace(interval_s=6, stuck_s=30, sleep=slept.append, clock=lambda: sum(slept))
+    shown: list[tuple[float, str]] = []
+    with cluster_server(fake_cluster(committed(DRAINING), D)) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure):
+            for line in wait_drained(Cluster(connection), B, pace):
+                shown.append((pace.clock(), line.text))
+    ((at_s, text),) = [line for line in shown if not line[1].startswith("[")]
+    assert at_s == 12 and "! node db3 (127.0.0.1:17404) is dead" in text

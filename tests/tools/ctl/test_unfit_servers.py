@@ -18,7 +18,7 @@ from tests.harness.cluster_processes import wait_until
 from tests.harness.server_process import PATIENCE_S, running
 from tests.tools.ctl.test_rdb_files import file_of
 from tests.tools.ctl.transfers import LIBRARY, client_of, ctl, port_of
-from tools.connection import Address, Connection
+from tools.connection import Address, Connection, ErrorReply
 from tools.ctl.__main__ import main
 from tools.ctl.backup.fetching import Fetching
 from tools.ctl.output import Failure
@@ -101,6 +101,17 @@ def test_an_import_is_not_idle_while_it_reads_its_file(single: redis.Redis) -> N
             single.config_resetstat()
             list(step())
             assert b"cmdstat_ping:calls=3," in single.info("commandstats")
+
+
+def test_a_long_wait_for_the_server_is_explained_once(
+    single: redis.Redis, capsys: Capture
+) -> None:
+    slept: list[float] = []
+    with Connection(Address(port=port_of(single))) as connection:
+        server = Server(connection, Pace(sleep=slept.append, clock=lambda: sum(slept)))
+        with pytest.raises(ErrorReply, match="CLUSTERDOWN"):
+            server.call("EVAL", "return {err = 'CLUSTERDOWN no leader'}", 0)
+    assert capsys.readouterr().err == "trying again for up to 60 s in all: CLUSTERDOWN no leader\n"
 
 
 def test_an_import_is_not_idle_while_redis_is_quiet(single: redis.Redis) -> None:

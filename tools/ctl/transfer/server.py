@@ -15,7 +15,7 @@ from meridian_resp.transfer.psync import LinkError
 from meridian_resp.transfer.rdb import RdbError
 from storage import StorageError
 from tools.connection import Answer, Connection, ConnectionLost, ErrorReply, Request, as_list
-from tools.ctl.output import Failure
+from tools.ctl.output import Failure, print_remark
 from tools.ctl.progress import Pace
 
 #: RESTORE of a collection with millions of elements takes minutes.
@@ -73,18 +73,24 @@ class Server:
     def repeat(self, requests: Sequence[Request]) -> list[Answer | ErrorReply]:
         """Sends requests until none has a passing error. They must be safe to repeat.
 
+        A long wait is explained on standard error.
+
         Raises:
             ErrorReply: such an error remains after `RETRY_S`.
         """
-        deadline = None
+        failed_at, is_explained = None, False
         while True:
             answers = list(self.connection.pipeline(requests))
             failure = next(filter(is_passing, answers), None)
             if not isinstance(failure, ErrorReply):
                 return answers
-            deadline = deadline or self.pace.clock() + RETRY_S
-            if self.pace.clock() > deadline:
+            failed_at = self.pace.clock() if failed_at is None else failed_at
+            waited_s = self.pace.clock() - failed_at
+            if waited_s > RETRY_S:
                 raise failure
+            if waited_s > self.pace.slow_s and not is_explained:
+                is_explained = True
+                print_remark(f"trying again for up to {RETRY_S:g} s in all: {failure}")
             self.pace.sleep(self.pace.interval_s)
 
     def call(self, *request: bytes | str | int) -> Answer:
