@@ -170,6 +170,11 @@ class MixedClients:
             slot.is_evictable |= any(command[0] == "EXPIRE" for command in request.commands)
         commands = [[w.replace("{t}", slot.tag) for w in one] for one in request.on_the_wire()]
         *_, reply = await self._ask(*commands)
+        if request.form == "script" and isinstance(reply, list) and "OOM " in str(reply):
+            # As in Redis, a script that has deleted something may write from then on.
+            has_run = [not str(one).startswith("OOM ") for one in reply]
+            request = model.Request("script", list(itertools.compress(request.commands, has_run)))
+            reply = list(itertools.compress(reply, has_run))
         if request.form == "script" and ("MISCONF" in str(reply) or "OOM " in str(reply)):
             return False  # each of its writes was refused
         if not _has_failed(reply):
