@@ -356,6 +356,11 @@ class NumberedDatabases:
         first.count, second.count = second.count, first.count
         first.expiring, second.expiring = second.expiring, first.expiring
         first.cache_bytes, second.cache_bytes = second.cache_bytes, first.cache_bytes
+        other = {first: second, second: first}
+        self._state.deleted = {
+            (other.get(database, database), key): entry
+            for (database, key), entry in self._state.deleted.items()
+        }
         self._write_ids(first)
         self._state.wake_all(first)
         self._state.wake_all(second)

@@ -240,3 +240,11 @@ async def test_the_sweep_finds_a_volatile_hash_with_expiring_fields(
         await client.ask(f"CONFIG SET maxmemory-policy volatile-ttl maxmemory {limit}")
         await trio.sleep(1)
         assert server.node.keyspace.counters.deleted_keys == 1
+
+
+def test_keys_deleted_in_the_tick_of_a_swap_do_not_count() -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect()
+    server.ask(client, "SET a 1", "SELECT 1", "SET b 1")
+    server.ask(client, "DEL b", "SELECT 0", "DEL a", "SWAPDB 0 1")
+    assert server.node.keyspace.state.cache_bytes == 0
