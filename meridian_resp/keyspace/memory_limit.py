@@ -56,12 +56,14 @@ class MemoryLimit:
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
         self._bytes_before = 0
+        #: Size of the cached keys that were deleted before the limit was set.
+        self._earlier_bytes = 0
         #: The next shard to evict from. Shards are numbered across all databases.
         self._at = 0
 
     @property
     def _used_bytes(self) -> int:
-        return self._state.cache_bytes - self._state.deleted_bytes
+        return self._state.cache_bytes - self._state.deleted_bytes - self._earlier_bytes
 
     @property
     def excess_bytes(self) -> int:
@@ -80,7 +82,10 @@ class MemoryLimit:
 
     def set(self, bytes_max: int, policy: EvictionPolicy) -> None:
         """Changes the limit; takes effect in this tick."""
+        is_new = bytes_max > 0 and not self.bytes_max
         self.bytes_max, self.policy = bytes_max, policy
+        if is_new:
+            self._discount_earlier()
         self._state.has_memory_limit = bytes_max > 0
         is_fixed = policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
@@ -120,8 +125,22 @@ class MemoryLimit:
             for hot, cold in zip(database.hot, database.cold, strict=True):
                 for key in [key for part in (hot, cold) for key in part if part[key] is ABSENT]:
                     self._state.note_deleted(database, key)
+                    self._earlier_bytes = max(self._earlier_bytes - live_bytes(key, ABSENT), 0)
                 self.forget_deleted()
                 yield
+        self._earlier_bytes = 0
+
+    def _discount_earlier(self) -> None:
+        """Keeps deleted keys from displacing others until `forget_earlier` has removed them.
+
+        This tick already evicts, so the search cannot run in slices.
+        """
+        self._earlier_bytes = 0
+        if self.excess_bytes > 0:
+            for database in self._state.all_databases:
+                for part in database.hot + database.cold:
+                    sizes = [len(key) for key, live in part.items() if live is ABSENT]
+                    self._earlier_bytes += sum(sizes) + len(sizes) * live_bytes(b"", ABSENT)
 
     # --- choosing keys ---
 

@@ -248,3 +248,17 @@ def test_keys_deleted_in_the_tick_of_a_swap_do_not_count() -> None:
     server.ask(client, "SET a 1", "SELECT 1", "SET b 1")
     server.ask(client, "DEL b", "SELECT 0", "DEL a", "SWAPDB 0 1")
     assert server.node.keyspace.state.cache_bytes == 0
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+def test_keys_deleted_before_there_was_a_limit_displace_none(policy: str) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    fill(server, client, 0, 1100)
+    server.ask(client, request("DEL", *[f"key:{number}" for number in range(1000)]))
+    server.ask(client, f"CONFIG SET maxmemory {LIMIT} maxmemory-policy {policy}")
+    assert server.ask(client, "DBSIZE", "SET a 1") == b":100\r\n+OK\r\n"
+    trio.run(server.node.value_loading.load)
+    assert server.ask(client, "DBSIZE") == b":101\r\n"
+    fill(server, client, 2000, 200)
+    assert server.node.keyspace.state.cache_bytes < LIMIT * 1.01
