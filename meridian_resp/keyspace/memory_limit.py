@@ -86,6 +86,7 @@ class MemoryLimit:
         self.bytes_max, self.policy = bytes_max, policy
         if is_new:
             self._discount_earlier()
+            self._bytes_before = self._used_bytes  # or this tick would evict the whole excess
         self._state.has_memory_limit = bytes_max > 0
         is_fixed = policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0

@@ -262,3 +262,14 @@ def test_keys_deleted_before_there_was_a_limit_displace_none(policy: str) -> Non
     assert server.ask(client, "DBSIZE") == b":101\r\n"
     fill(server, client, 2000, 200)
     assert server.node.keyspace.state.cache_bytes < LIMIT * 1.01
+
+
+def test_a_new_limit_is_reached_in_several_ticks() -> None:
+    server = SimulatedServer().open()
+    client = server.connect(buffer_bytes=1 << 20)
+    server.ask(client, *[f"SET key:{number} 1" for number in range(5000)])
+    client.send(request("CONFIG", "SET", "maxmemory", LIMIT, "maxmemory-policy", "allkeys-lru"))
+    server.tick()
+    assert server.node.keyspace.counters.deleted_keys == 1000
+    trio.run(server.node.value_loading.load)
+    assert LIMIT * 0.99 < server.node.keyspace.state.cache_bytes < LIMIT
