@@ -57,8 +57,10 @@ class Eviction:
         #: Size of the caches after the last `trim`.
         self.trimmed_bytes = 0
 
-    def trim(self, bytes_max: int) -> int:
+    def trim(self, bytes_max: int, bytes_min: int) -> int:
         """Evicts a part of the values above the limit; returns the number of keys.
+
+        A value stays if the caches would be smaller than `bytes_min` without it.
 
         Must be called between ticks, after the commit, because uncommitted values must stay
         cached.
@@ -70,7 +72,7 @@ class Eviction:
         excess = total - bytes_max - self._exempt_bytes(bytes_max)
         if excess <= 0:
             return 0
-        evicted = self._evict(excess, grown, bytes_max)
+        evicted = self._evict(excess, grown, bytes_max, total - bytes_min)
         self.trimmed_bytes = sum([database.cache_bytes for database in self._databases])
         return evicted
 
@@ -94,8 +96,8 @@ class Eviction:
         if len(self._oversized) > _OVERSIZED_MAX:
             del self._oversized[next(iter(self._oversized))]
 
-    def _evict(self, excess: int, grown: int, bytes_max: int) -> int:
-        """Evicts keys. `grown` is the number of bytes added since the last call."""
+    def _evict(self, excess: int, grown: int, bytes_max: int, spare: int) -> int:
+        """Evicts at most `spare` bytes. `grown` is the number added since the last call."""
         left = min(_EVICTIONS_MAX, _EVICTIONS_MIN + excess // _EXCESS_BYTES_PER_EVICTION)
         shards = SHARDS * len(self._databases)
         kept = {*self._pinned} | {
@@ -114,23 +116,28 @@ class Eviction:
             size = evicted = 0
             while cold and size < excess and (evicted < left or size < grown):
                 key, live = cold.popitem()
+                weight = live_bytes(key, live)
+                if size + weight > spare:
+                    database.hot[shard][key] = live
+                    continue
                 if live.__class__ is Entry and live.kind:
                     place = database, key
                     is_exempt = place in kept or place in self._oversized
                     if not is_exempt and _is_oversized(live, bytes_max):
                         self._exempt(place)
                         kept.add(place)
-                        excess -= live_bytes(key, live)
+                        excess -= weight
                     if place in kept:
                         database.hot[shard][key] = live
                         continue
                     self._discard(live)
-                size += live_bytes(key, live)
+                size += weight
                 evicted += 1
             database.cache_bytes -= size
             total += evicted
             excess -= size
             grown -= size
+            spare -= size
             left -= evicted
             if excess <= 0 or (left <= 0 and grown <= 0):
                 break

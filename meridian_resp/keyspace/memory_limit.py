@@ -72,13 +72,17 @@ class MemoryLimit:
 
     @property
     def cache_bytes_max(self) -> int:
-        """Cache size above which values are dropped from memory and kept only on disk.
-
-        It is larger than `maxmemory`, so that dropping values does not clear `is_exceeded`.
-        """
+        """Cache size above which values are dropped from memory and kept only on disk."""
         if not self.is_exceeded:
             return sys.maxsize
-        return self.bytes_max + self.bytes_max // 16 + self._state.deleted_bytes
+        return self.cache_bytes_min + self.bytes_max // 16
+
+    @property
+    def cache_bytes_min(self) -> int:
+        """Cache size below which dropping values would clear `is_exceeded`; 0 without a limit."""
+        if not self.bytes_max:
+            return 0
+        return self.bytes_max + self._state.deleted_bytes + self._earlier_bytes
 
     def set(self, bytes_max: int, policy: EvictionPolicy) -> None:
         """Changes the limit; takes effect in this tick."""

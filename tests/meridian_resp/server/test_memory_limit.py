@@ -273,3 +273,10 @@ def test_a_new_limit_is_reached_in_several_ticks() -> None:
     assert server.node.keyspace.counters.deleted_keys == 1000
     trio.run(server.node.value_loading.load)
     assert LIMIT * 0.99 < server.node.keyspace.state.cache_bytes < LIMIT
+
+
+def test_values_that_are_large_for_the_limit_are_refused_too() -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect()
+    replies = [server.ask(client, f"SET key:{number} {VALUE * 60}") for number in range(10)]
+    assert replies == [b"+OK\r\n"] * 4 + [OOM] * 6
