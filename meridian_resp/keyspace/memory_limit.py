@@ -95,6 +95,12 @@ class MemoryLimit:
         is_fixed = policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
 
+    def look_for_room(self) -> None:
+        """Clears `is_exceeded` if earlier commands of this tick have freed enough memory."""
+        self._state.write_changes()  # updates `deleted_bytes`
+        if self.excess_bytes <= 0:
+            self.is_exceeded = False
+
     def choose_evictions(self) -> list[Place]:
         """Returns the keys to evict. The caller must delete them, and then commit the tick."""
         state = self._state

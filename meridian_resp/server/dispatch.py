@@ -379,6 +379,19 @@ class Dispatcher:
                 return refusal
         return None
 
+    def _lacks_memory(self, session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
+        """Returns whether a command must be refused, if the last tick ended above `maxmemory`."""
+        is_needed = needs_memory(session, spec)
+        may_run_script = spec.name == "exec" or Flag.MAY_REPLICATE in spec.flags
+        if (is_needed or may_run_script) and not self._conditions.is_busy:
+            self._keyspace.memory_limit.look_for_room()
+            self.follow_memory()
+        return (
+            is_needed
+            and self._conditions.is_out_of_memory
+            and not (self._router and self._router.is_elsewhere(session, spec, arguments))
+        )
+
     def _answer(self, session: Session, arguments: list[bytes]) -> Outcome:
         """Looks a command up, makes all checks, then queues or executes it."""
         given = arguments
@@ -397,11 +410,7 @@ class Dispatcher:
             return self._refuse(session, runnable, text)
         if self._conditions.is_starting and needs_map(spec):
             raise MustWait
-        if (
-            self._conditions.is_out_of_memory
-            and needs_memory(session, spec)
-            and not (self._router and self._router.is_elsewhere(session, spec, arguments))
-        ):
+        if self._conditions.is_out_of_memory and self._lacks_memory(session, spec, arguments):
             return self._refuse(session, runnable, errors.OUT_OF_MEMORY)
         would_write = runnable.is_write or (spec.name == "exec" and has_writes(session))
         if would_write and (text := self.write_refusal(session, spec, arguments)):

@@ -280,3 +280,19 @@ def test_values_that_are_large_for_the_limit_are_refused_too() -> None:
     client = server.connect()
     replies = [server.ask(client, f"SET key:{number} {VALUE * 60}") for number in range(10)]
     assert replies == [b"+OK\r\n"] * 4 + [OOM] * 6
+
+
+@pytest.mark.parametrize(
+    "deletion", ["FLUSHALL", "DEL " + " ".join(map(str, range(50)))], ids=["flush", "del"]
+)
+@pytest.mark.parametrize(
+    "write",
+    [request("SET", "a", 1), request("EVAL", "return redis.call('set', 'a', 1)", 0)],
+    ids=["set", "script"],
+)
+def test_a_deletion_makes_room_for_the_next_command(deletion: str, write: bytes) -> None:
+    server = SimulatedServer(maxmemory_bytes=8000).open()
+    client = server.connect()
+    server.ask(client, *[f"SET {number} 1" for number in range(50)])
+    assert server.ask(client, "DEL missing", write).startswith(b":0\r\n-OOM")
+    assert server.ask(client, deletion, write).endswith(b"\r\n+OK\r\n")
