@@ -461,6 +461,8 @@ class KeyspaceState:
         #: The effects of the running command.
         self.pending: list[tuple[Database, bytes, Change]] = []
         self.has_memory_limit = False
+        #: Keys may be only on disk although loading has passed them (server/value_loading.py).
+        self.has_uncached_keys = False
         self.cache_bytes_max = 0
         self.on_disk: OnDisk[Database] = OnDisk(self)
         #: None if there are no observers, so that the write path has a single check.

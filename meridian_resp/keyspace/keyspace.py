@@ -595,4 +595,6 @@ class Keyspace:
             return
         self._trimmed_at_ms = self.state.now_ms
         bytes_min = self.memory_limit.cache_bytes_min
-        self.counters.evicted_keys += self._eviction.trim(self._trimmed_bytes_max, bytes_min)
+        if dropped := self._eviction.trim(self._trimmed_bytes_max, bytes_min):
+            self.counters.evicted_keys += dropped
+            self.state.has_uncached_keys = True

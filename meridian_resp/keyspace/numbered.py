@@ -309,6 +309,7 @@ class NumberedDatabases:
                     self._state.on_undone(database, key)
                 if key in database.awaited:
                     self._state.ready[database, key] = None
+        self._state.has_uncached_keys = True
         self._state.expiry_index.restore_taken()
         self._restore_counts()
         self._end_tick()
@@ -361,6 +362,7 @@ class NumberedDatabases:
             (other.get(database, database), key): entry
             for (database, key), entry in self._state.deleted.items()
         }
+        self._state.has_uncached_keys = True  # loading may have passed only one of them
         self._write_ids(first)
         self._state.wake_all(first)
         self._state.wake_all(second)

@@ -453,6 +453,7 @@ class Node:
         if self.keyspace.ready:
             self.output.request_tick()  # awaited keys changed while writes were refused or paused
         self.keyspace.trim_if_idle()
+        self.value_loading.resume()
 
     def _each_second(self, now_s: float) -> None:
         if now_s >= self._starting_until_s:

@@ -1,12 +1,13 @@
 """Loads all values into memory, which `maxmemory` requires.
 
-Runs once after the start, and after each change of the limit. When the limit is reached, keys are
-evicted while loading continues. With `noeviction`, loading stops and the other keys stay on disk.
-So loading stays within the limit, however much data is on disk.
+Runs after the start, after each change of the limit, and after values have left the cache. When
+the limit is reached, keys are evicted while loading continues. If no key may be evicted, loading
+pauses until there is room. So loading stays within the limit, however much data is on disk.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -17,6 +18,8 @@ from storage import StorageError
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
     from meridian_resp.server.reactor import Reactor
@@ -29,51 +32,68 @@ class ValueLoading:
         self._keyspace = keyspace
         self._reactor = reactor
         self._wakeup = Wakeup()
+        #: The slices that remain of a running or paused pass over all keys.
+        self._slices: Iterator[bool] | None = None
+        self._must_restart = False
 
     def wake(self) -> None:
         """Requests loading all values if `maxmemory` is set. This is cheap if they are cached."""
         if self._keyspace.memory_limit.bytes_max:
+            self._must_restart = True
+            self._wakeup.ring()
+
+    def resume(self) -> None:
+        """Continues loading if keys are missing and there is room. Must be called periodically."""
+        limit = self._keyspace.memory_limit
+        if limit.bytes_max and self._is_incomplete and not limit.is_exceeded:
             self._wakeup.ring()
 
     async def run(self) -> None:
         """Loads values on request, until cancelled."""
         while True:
             await self._wakeup.wait()
-            await self.load()
+            if self._must_restart or self._is_incomplete:
+                await self.load()
 
     async def load(self) -> None:
-        """Loads all values, and returns when they are within the limit."""
-        limit = self._keyspace.memory_limit
-        for _ in limit.forget_earlier():
+        """Loads values until all are cached and within the limit, or until there is no room."""
+        keyspace, limit = self._keyspace, self._keyspace.memory_limit
+        if self._slices is None or self._must_restart:
+            self._must_restart = keyspace.state.has_uncached_keys = False
+            self._slices = self._load_all()
+            for _ in limit.forget_earlier():
+                await trio.lowlevel.checkpoint()
+        while limit.bytes_max:
+            if limit.excess_bytes > 0 or limit.is_exceeded:
+                self._end_tick()  # evicts keys, or finds that there is room again
+            if limit.is_exceeded:
+                return
+            if limit.excess_bytes <= 0 and not next(self._slices, False):
+                break
+            # Drop the deletions of expired keys that loading has recorded, because no command will
+            # apply them.
+            keyspace.effects.clear()
             await trio.lowlevel.checkpoint()
-        if limit.is_exceeded:
-            self._end_tick()  # there may be room now
-        for database in list(self._keyspace.state.all_databases):
-            await self._load(database)
-        while limit.bytes_max and limit.excess_bytes > 0 and not limit.is_exceeded:
-            self._end_tick()
-            await trio.lowlevel.checkpoint()
+        self._slices = None
+
+    @property
+    def _is_incomplete(self) -> bool:
+        return self._slices is not None or self._keyspace.state.has_uncached_keys
 
     def _end_tick(self) -> None:
         """Runs an empty tick, whose end evicts keys."""
         self._reactor.begin_tick()
         self._reactor.end_tick()
 
-    async def _load(self, database: Database) -> None:
-        limit, effects = self._keyspace.memory_limit, self._keyspace.effects
-        try:
-            for _ in walk_in_slices(database, lambda key, _kind: database.cache(key)):
-                if database not in self._keyspace.state.all_databases:
-                    return  # another node leads the partition now
-                effects.clear()
-                if limit.excess_bytes > 0:
-                    self._end_tick()
-                if not limit.bytes_max or limit.is_exceeded:
-                    return
-                await trio.lowlevel.checkpoint()
-        except StorageError:
-            return  # commands that read this table report the damage
-        finally:
-            # Drop the deletions of expired keys that loading has recorded, because no command will
-            # apply them.
-            effects.clear()
+    def _load_all(self) -> Iterator[bool]:
+        """Yields True after each slice."""
+        for database in list(self._keyspace.state.all_databases):
+            with suppress(StorageError):  # commands that read this table report the damage
+                yield from self._load(database)
+            yield True
+
+    def _load(self, database: Database) -> Iterator[bool]:
+        slices = walk_in_slices(database, lambda key, _kind: database.cache(key))
+        # Another node may lead the partition by now.
+        while database in self._keyspace.state.all_databases and next(slices, True) is None:
+            yield True

@@ -198,6 +198,7 @@ def _reload(context: Context, arguments: list[bytes]) -> Outcome:
         await server.flush_storage()
         for database in keyspace.databases:
             keyspace.state.garbage.extend(database.drop_cache())
+        keyspace.state.has_uncached_keys = True
         return OK
 
     return Later(reload)

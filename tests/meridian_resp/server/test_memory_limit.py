@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
+from meridian_resp.config.choices import Permission
 from meridian_resp.keyspace import memory_limit
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.crashable_files import CrashableFileSystem
@@ -296,3 +297,54 @@ def test_a_deletion_makes_room_for_the_next_command(deletion: str, write: bytes)
     server.ask(client, *[f"SET {number} 1" for number in range(50)])
     assert server.ask(client, "DEL missing", write).startswith(b":0\r\n-OOM")
     assert server.ask(client, deletion, write).endswith(b"\r\n+OK\r\n")
+
+
+def on_disk(count: int, *, database: int = 0) -> CrashableFileSystem:
+    """Returns the files of a server with this many keys."""
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, f"SELECT {database}")
+    fill(server, client, 0, count)
+    return server.files.process_clone()
+
+
+async def test_keys_that_did_not_fit_count_when_there_is_room(autojump_clock: object) -> None:
+    async with serving(files=on_disk(400), maxmemory_bytes=LIMIT) as server:
+        client = LiveClient(server.io.connect())
+        for first, expected in ((0, OOM), (100, OOM), (200, b"+OK\r\n")):
+            await trio.sleep(2)
+            await client.ask(request("DEL", *[f"key:{first + n}" for n in range(100)]))
+            await trio.sleep(2)
+            assert await client.ask("SET a 1") == expected
+        assert 100 * 1160 < server.node.keyspace.state.cache_bytes < 100 * 1170
+
+
+async def test_keys_are_loaded_although_their_database_is_swapped(autojump_clock: object) -> None:
+    async with serving(files=on_disk(600, database=1)) as server:
+        client = LiveClient(server.io.connect())
+        client.send("CONFIG SET maxmemory 1gb")
+        while not server.node.keyspace.state.cache_bytes:
+            await trio.lowlevel.checkpoint()
+        server.ask(client.client, "SWAPDB 0 1")
+        await trio.sleep(2)
+        assert server.node.keyspace.state.cache_bytes > 600 * 1160
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [["DEBUG RELOAD"], ["MULTI", "FLUSHALL", "SETRANGE a 3000 1", "COPY a b", "EXEC"]],
+    ids=["reload", "undone"],
+)
+async def test_keys_that_left_the_cache_count_again(
+    autojump_clock: object, commands: list[str]
+) -> None:
+    async with serving(
+        files=on_disk(100), maxmemory_bytes=LIMIT, enable_debug_command=Permission.YES
+    ) as server:
+        server.node.keyspace.transaction_bytes_max = 5000
+        await trio.sleep(2)
+        before = server.node.keyspace.state.cache_bytes
+        reply = await LiveClient(server.io.connect()).ask(*commands)
+        assert reply == b"+OK\r\n" or b"transaction-size-max-bytes" in reply
+        await trio.sleep(2)
+        assert server.node.keyspace.state.cache_bytes == before
