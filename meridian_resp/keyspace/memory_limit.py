@@ -71,15 +71,24 @@ class MemoryLimit:
         return self._used_bytes + OVERHEAD_BYTES - self.bytes_max
 
     @property
+    def is_full(self) -> bool:
+        """There is no room, and no key can be evicted now, for example during CLIENT PAUSE."""
+        return self.is_exceeded or (not self._may_evict and self.excess_bytes > 0)
+
+    @property
+    def _may_evict(self) -> bool:
+        return self._state.may_log and not self._state.is_paused
+
+    @property
     def cache_bytes_max(self) -> int:
         """Cache size above which values are dropped from memory and kept only on disk."""
-        if not self.is_exceeded:
+        if not self.is_full:
             return sys.maxsize
         return self.cache_bytes_min + self.bytes_max // 16
 
     @property
     def cache_bytes_min(self) -> int:
-        """Cache size below which dropping values would clear `is_exceeded`; 0 without a limit."""
+        """Cache size below which dropping values would clear `is_full`; 0 without a limit."""
         if not self.bytes_max:
             return 0
         return self.bytes_max + self._state.deleted_bytes + self._earlier_bytes
@@ -110,12 +119,14 @@ class MemoryLimit:
         total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
         excess = total + OVERHEAD_BYTES - self.bytes_max
-        if excess > 0 and state.may_log and not state.is_paused:
+        if excess > 0 and self._may_evict:
             chosen, freed = self._choose(excess, added)
             self.is_exceeded = not freed
             self._bytes_before -= freed
             return chosen
-        self.is_exceeded = excess > 0
+        # Evictions that are only delayed are no reason to refuse commands.
+        is_fixed = self.is_exceeded or self.policy is EvictionPolicy.NOEVICTION
+        self.is_exceeded = excess > 0 and is_fixed
         return []
 
     def forget_deleted(self) -> None:

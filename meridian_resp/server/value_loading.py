@@ -45,7 +45,7 @@ class ValueLoading:
     def resume(self) -> None:
         """Continues loading if keys are missing and there is room. Must be called periodically."""
         limit = self._keyspace.memory_limit
-        if limit.bytes_max and self._is_incomplete and not limit.is_exceeded:
+        if limit.bytes_max and self._is_incomplete and not limit.is_full:
             self._wakeup.ring()
 
     async def run(self) -> None:
@@ -66,7 +66,7 @@ class ValueLoading:
         while limit.bytes_max:
             if limit.excess_bytes > 0 or limit.is_exceeded:
                 self._end_tick()  # evicts keys, or finds that there is room again
-            if limit.is_exceeded:
+            if limit.is_full:
                 return
             if limit.excess_bytes <= 0 and not next(self._slices, False):
                 break

@@ -348,3 +348,18 @@ async def test_keys_that_left_the_cache_count_again(
         assert reply == b"+OK\r\n" or b"transaction-size-max-bytes" in reply
         await trio.sleep(2)
         assert server.node.keyspace.state.cache_bytes == before
+
+
+async def test_a_pause_delays_evictions_and_writes(autojump_clock: object) -> None:
+    async with serving(files=on_disk(600)) as server:
+        client, writer = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await client.ask(
+            "CLIENT PAUSE 5000 WRITE", f"CONFIG SET maxmemory {LIMIT} maxmemory-policy allkeys-lru"
+        )
+        await trio.sleep(1)
+        assert await writer.ask("SET a 1") == b""
+        assert await client.ask("DBSIZE") == b":600\r\n"
+        assert server.node.keyspace.state.cache_bytes < LIMIT * 1.1
+        await trio.sleep(6)
+        assert await writer.take() == b"+OK\r\n"
+        assert 160 < int((await client.ask("DBSIZE"))[1:]) < 180
