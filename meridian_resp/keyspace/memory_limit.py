@@ -60,6 +60,8 @@ class MemoryLimit:
         self._earlier_bytes = 0
         #: The next shard to evict from. Shards are numbered across all databases.
         self._at = 0
+        #: The cached keys without expiry alone exceed the limit, so searching them is useless.
+        self._is_cache_searched = False
 
     @property
     def _used_bytes(self) -> int:
@@ -101,6 +103,7 @@ class MemoryLimit:
             self._discount_earlier()
             self._bytes_before = self._used_bytes  # or this tick would evict the whole excess
         self._state.has_memory_limit = bytes_max > 0
+        self._is_cache_searched = False
         is_fixed = policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
 
@@ -124,6 +127,7 @@ class MemoryLimit:
             self.is_exceeded = not freed
             self._bytes_before -= freed
             return chosen
+        self._is_cache_searched = False
         # Evictions that are only delayed are no reason to refuse commands.
         is_fixed = self.is_exceeded or self.policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = excess > 0 and is_fixed
@@ -192,7 +196,8 @@ class MemoryLimit:
         databases = self._state.all_databases
         keys = sum([database.count for database in databases])
         expiring = sum([database.expiring for database in databases])
-        if policy is EvictionPolicy.VOLATILE_TTL or expiring < keys * _EXPIRING_SHARE_MIN:
+        are_rare = self._is_cache_searched or expiring < keys * _EXPIRING_SHARE_MIN
+        if policy is EvictionPolicy.VOLATILE_TTL or are_rare:
             return self._expiring_first()
         return self._unused(only_expiring=True)
 
@@ -222,6 +227,7 @@ class MemoryLimit:
             if database.hot[shard]:
                 database.rotate(shard)
             self._at = (self._at + 1) % shards
+        self._is_cache_searched = True
 
     def _expiring_first(
         self, taken: Container[Place] = ()

@@ -363,3 +363,16 @@ async def test_a_pause_delays_evictions_and_writes(autojump_clock: object) -> No
         await trio.sleep(6)
         assert await writer.take() == b"+OK\r\n"
         assert 160 < int((await client.ask("DBSIZE"))[1:]) < 180
+
+
+def test_ticks_do_not_search_the_cache_for_volatile_keys_that_are_on_disk() -> None:
+    server = SimulatedServer(files=on_disk(400)).open()
+    client = server.connect()
+    server.ask(client, *[f"EXPIRE key:{number} 1000" for number in range(200, 400)])
+    server = SimulatedServer(files=server.files.process_clone()).open()
+    client = server.connect(buffer_bytes=1 << 20)
+    server.ask(client, request("MGET", *[f"key:{number}" for number in range(200)]))
+    server.ask(client, f"CONFIG SET maxmemory {LIMIT} maxmemory-policy volatile-lru")
+    with patch.object(memory_limit, "_expires", wraps=memory_limit._expires) as expires:
+        assert server.ask(client, "SET a b") == OOM
+    assert expires.call_count == 0
