@@ -260,6 +260,16 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "hit rates are similar.",
     ),
     KnownDifference(
+        "out-of-memory",
+        "commands at maxmemory, if no key may be evicted",
+        "checks the limit before each command, and refuses to queue any command after MULTI",
+        "notices the excess at the end of a tick, so a pipeline can write beyond the limit. Keys "
+        "beyond it may be only on disk, where used_memory does not count them. After MULTI, it "
+        "refuses only the commands that need memory",
+        "A check after each write would slow down all writes. A transaction that reads or deletes "
+        "keys adds no data.",
+    ),
+    KnownDifference(
         "dump-payloads",
         "DUMP, RESTORE",
         "DUMP writes compact, compressed encodings; IDLETIME and FREQ influence eviction",
