@@ -204,7 +204,7 @@ class RoutedCommands:
             if spec.name not in SPLIT_COMMANDS or stays_here:
                 raise
             level = self._replicas.level_of(context.session, command.is_write)
-            if level in ONE and _may_be_cached(command, context):
+            if level in ONE and _needs_leader(command, context):
                 level = "QUORUM"
             return self._gathering.split(
                 context.session, spec, arguments, level, reply_bytes_max(context)
@@ -287,7 +287,7 @@ class RoutedCommands:
         is_blocking = command.is_blocking and may_block(command.spec, arguments)
         if is_blocking and command.is_for_replicas and level in ONE:
             level = "QUORUM"  # only the leader wakes blocked clients
-        if level in ONE and _may_be_cached(command, context):
+        if level in ONE and _needs_leader(command, context):
             level = "QUORUM"
         if level in ONE and command.is_for_replicas and slot not in session.forwarded:
             outcome = self._read_copy(command, context, arguments, slot)
@@ -574,11 +574,16 @@ def _must_run_here(context: Context) -> bool:
     return is_forwarded or context.server.is_in_transaction or session.is_blocked
 
 
-def _may_be_cached(command: _Command, context: Context) -> bool:
-    """Returns whether a command is a read for a client-side cache, which needs the leader."""
+def _needs_leader(command: _Command, context: Context) -> bool:
+    """Returns whether a command is a read that a follower must not answer, even at ONE.
+
+    A client-side cache could keep a stale value. After WATCH, the value could be older than the
+    watched version, and EXEC would succeed although the client has missed a change.
+    """
     session = context.script_client or context.session
-    is_own = not isinstance(session, ProxySession)
-    return is_own and not command.is_write and context.server.tracking.needs_leader(session)
+    if command.is_write or isinstance(session, ProxySession):
+        return False
+    return bool(session.watch_requests) or context.server.tracking.needs_leader(session)
 
 
 def _watched_versions(session: Session) -> dict[bytes, int] | None:

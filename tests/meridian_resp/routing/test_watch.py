@@ -1,4 +1,4 @@
-"""WATCH of a key that does not exist, whose tombstone may be gone by the time of EXEC."""
+"""WATCH in a cluster: missing keys, whose tombstones may be gone by EXEC, and stale replicas."""
 
 from __future__ import annotations
 
@@ -78,3 +78,25 @@ async def test_watching_a_key_again_takes_no_memory(
     for _ in range(5):
         assert await client.ask(f"WATCH {A}") == "OK"
     assert len(servers[4].session(client.socket).watch_requests) == 1
+
+
+@pytest.mark.parametrize("level", ["READONLY", "CONSISTENCY ONE"])
+async def test_a_read_after_watch_is_not_older_than_the_watched_version(
+    servers: JoinedServers, autojump_clock: Clock, level: str
+) -> None:
+    """Otherwise EXEC would succeed with a result that was computed from an old value."""
+    client = servers.connect(2)
+    assert await client.ask(level, f"SET {A} old") == "OK"
+    # The write and WATCH get their quorum together. Followers learn of the commit a little later.
+    servers.held |= {(1, 2), (1, 3)}
+    writer = servers.connect(1)
+    writer.send(f"SET {A} new")
+    assert await writer.take() == []
+    client.send(f"WATCH {A}")
+    assert await client.take() == []
+    servers.heal()
+    assert await client.take() == ["OK"]
+    assert await client.ask(f"GET {A}") == "new"
+    assert await client.ask("MULTI", f"APPEND {A} er", "EXEC") == [5]
+    servers.isolate(2)
+    assert await client.ask(f"EXISTS {A}") == 1, "without a watch, the replica answers again"
