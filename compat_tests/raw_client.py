@@ -138,6 +138,8 @@ def _parse_at(data: bytes, position: int) -> tuple[Any, int]:
     line_end = data.index(LINE_END, position)
     marker, line = data[position : position + 1], data[position + 1 : line_end]
     after = line_end + 2
+    if b"\r" in line or b"\n" in line:
+        raise ValueError(f"a line break inside the line {line[:200]!r}")  # as hiredis does
     if marker in b"$=!":
         return _parse_bulk(marker, data, int(line), after)
     if marker in b"*~>%|":

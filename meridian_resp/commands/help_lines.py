@@ -19,7 +19,7 @@ def help_reply(container: str, entries: Iterable[tuple[str, str]]) -> bytes:
     """
     lines = [f"{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     for usage, text in [*entries, ("HELP", "Prints this help.")]:
-        lines.append(usage)
+        lines.extend(usage.splitlines())
         lines.extend("    " + line for line in text.splitlines())
     return array([simple(line) for line in lines])
 
