@@ -514,6 +514,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Clients use field expiry and client-side caching only if the version is at least 7.4.",
     ),
     KnownDifference(
+        "pause",
+        "CLIENT PAUSE",
+        "ALL delays every command; WRITE also delays PFCOUNT",
+        "never delays PING, AUTH, HELLO, QUIT, RESET and CLIENT. WRITE does not delay PFCOUNT",
+        "Health checks keep passing, and CLIENT UNPAUSE can end any pause. PFCOUNT does not write.",
+    ),
+    KnownDifference(
         "client-setinfo",
         "CLIENT SETINFO, CLIENT INFO, CLIENT LIST",
         "unknown before 7.2",
