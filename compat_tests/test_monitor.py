@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from compat_tests.both import Both
     from compat_tests.raw_client import Argument, RawClient
 
-LINE = re.compile(rb"^\+\d+\.\d{6} \[(\d+) 127\.0\.0\.1:\d+\] (.*)\r\n$", re.DOTALL)
+LINE = re.compile(rb"^\+\d+\.\d{6} \[(\d+) (?:lua|127\.0\.0\.1:\d+)\] (.*)\r\n$", re.DOTALL)
 
 
 def parts(line: bytes) -> tuple[bytes, bytes]:
@@ -90,6 +90,27 @@ def test_transactions_are_shown_when_they_run(both: Both) -> None:
     watcher = both.another()
     watcher.do("MONITOR")
     for command in (("MULTI",), ("SET", "a", "1"), ("GET", "a"), ("EXEC",), ("ECHO", "end")):
+        both.do(*command)
+    lines = [_until(client, b'"ECHO" "end"') for client in (watcher.redis, watcher.meridian)]
+    assert lines[0] == lines[1]
+
+
+def test_a_script_is_shown_before_its_commands(both: Both) -> None:
+    watcher = both.another()
+    watcher.do("MONITOR")
+    script = "redis.call('select', 1) return redis.call('get', KEYS[1])"
+    library = "#!lua name=l\nredis.register_function('f', function() redis.call('ping') end)"
+    for command in (
+        ("FUNCTION", "LOAD", "REPLACE", library),
+        ("FCALL", "f", "0"),
+        ("FUNCTION", "DELETE", "l"),
+        ("EVAL", script, "1", "a"),
+        ("EVALSHA", "0" * 40, "0"),
+        ("MULTI",),
+        ("EVAL_RO", script, "1", "b"),
+        ("EXEC",),
+        ("ECHO", "end"),
+    ):
         both.do(*command)
     lines = [_until(client, b'"ECHO" "end"') for client in (watcher.redis, watcher.meridian)]
     assert lines[0] == lines[1]

@@ -53,6 +53,8 @@ class Accounting:
         #: Number of commands that failed because data could not be read, and the last error.
         self.read_failures = 0
         self.last_read_failure = ""
+        #: Number of scripts that monitors were shown when they began.
+        self.scripts_shown = 0
 
     def end_tick(self, duration_s: float) -> None:
         """Updates the counters of the commands in the tick that ends now."""

@@ -482,6 +482,7 @@ class Dispatcher:
         context = self._context
         context.enter(session)
         context.command = runnable.spec, arguments
+        scripts_shown = self.accounting.scripts_shown
         started = time.perf_counter()
         try:
             outcome = self._execute(session, runnable, arguments)
@@ -499,8 +500,11 @@ class Dispatcher:
             self._account_at_end(session, runnable, arguments, outcome)
         else:
             self.account(session, runnable, arguments, time.perf_counter() - started)
-        if self._conditions.monitors and not runnable.spec.flags & _NOT_MONITORED:
-            self.accounting.feed_monitors(session, arguments)
+        if self._conditions.monitors:
+            # A script was shown when it began, unless it was refused or forwarded.
+            flags, has_begun = runnable.spec.flags, self.accounting.scripts_shown > scripts_shown
+            if not flags & _NOT_MONITORED or (Flag.SCRIPT in flags and not has_begun):
+                self.accounting.feed_monitors(session, arguments)
         if isinstance(outcome, WaitForKeys):
             if context.server.is_in_transaction:
                 return NULL_ARRAY

@@ -97,6 +97,9 @@ class ScriptCalls:
         )
         if not context.server.is_in_transaction:
             self._keyspace.begin_transaction()
+        if self._conditions.monitors:
+            self._dispatcher.accounting.feed_monitors(client, run.command)
+            self._dispatcher.accounting.scripts_shown += 1
         self._run = run
         self._client = context.script_client = client
         self._unchecked = self._allowed.of(session.permissions) if client.tracking is None else {}
