@@ -53,6 +53,8 @@ class Eviction:
         self._discard = discard
         #: Oversized collections that are exempt from eviction, oldest first.
         self._oversized: dict[Place, None] = {}
+        #: The last value that stayed because of `bytes_min`. It saves a search in every tick.
+        self._too_large: Place | None = None
         self._at = 0
         #: Size of the caches after the last `trim`.
         self.trimmed_bytes = 0
@@ -60,14 +62,14 @@ class Eviction:
     def trim(self, bytes_max: int, bytes_min: int) -> int:
         """Evicts a part of the values above the limit; returns the number of keys.
 
-        A value stays if the caches would be smaller than `bytes_min` without it.
+        Eviction stops at a value without which the caches would be smaller than `bytes_min`.
 
         Must be called between ticks, after the commit, because uncommitted values must stay
         cached.
         """
         total = sum([database.cache_bytes for database in self._databases])
         grown, self.trimmed_bytes = total - self.trimmed_bytes, total
-        if total <= bytes_max:
+        if total <= bytes_max or total - self._too_large_bytes() < bytes_min:
             return 0
         excess = total - bytes_max - self._exempt_bytes(bytes_max)
         if excess <= 0:
@@ -75,6 +77,13 @@ class Eviction:
         evicted = self._evict(excess, grown, bytes_max, total - bytes_min)
         self.trimmed_bytes = sum([database.cache_bytes for database in self._databases])
         return evicted
+
+    def _too_large_bytes(self) -> int:
+        if self._too_large is None:
+            return 0
+        database, key = self._too_large
+        live = database.find_cached(key)
+        return 0 if live is None else live_bytes(key, live)
 
     def _exempt_bytes(self, bytes_max: int) -> int:
         """Returns the size of the pinned and oversized values, which the limit does not count."""
@@ -97,7 +106,7 @@ class Eviction:
             del self._oversized[next(iter(self._oversized))]
 
     def _evict(self, excess: int, grown: int, bytes_max: int, spare: int) -> int:
-        """Evicts at most `spare` bytes. `grown` is the number added since the last call."""
+        """Evicts at most `spare` bytes. `grown` bytes were added since the last call."""
         left = min(_EVICTIONS_MAX, _EVICTIONS_MIN + excess // _EXCESS_BYTES_PER_EVICTION)
         shards = SHARDS * len(self._databases)
         kept = {*self._pinned} | {
@@ -119,7 +128,8 @@ class Eviction:
                 weight = live_bytes(key, live)
                 if size + weight > spare:
                     database.hot[shard][key] = live
-                    continue
+                    self._too_large, excess = (database, key), 0
+                    break
                 if live.__class__ is Entry and live.kind:
                     place = database, key
                     is_exempt = place in kept or place in self._oversized

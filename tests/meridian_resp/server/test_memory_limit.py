@@ -9,6 +9,7 @@ import trio
 
 from meridian_resp.config.choices import Permission
 from meridian_resp.keyspace import memory_limit
+from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.memory_io import MemoryClient
@@ -376,3 +377,14 @@ def test_ticks_do_not_search_the_cache_for_volatile_keys_that_are_on_disk() -> N
     with patch.object(memory_limit, "_expires", wraps=memory_limit._expires) as expires:
         assert server.ask(client, "SET a b") == OOM
     assert expires.call_count == 0
+
+
+@pytest.mark.parametrize("write", ["SET", "RPUSH"])
+def test_ticks_do_not_search_the_cache_if_a_large_value_must_stay(write: str) -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect(buffer_bytes=1 << 20)
+    fill(server, client, 0, 10)
+    server.ask(client, request(write, "large", VALUE * 300))
+    with patch.object(Database, "is_settled", return_value=True) as visit_shard:
+        assert server.ask(client, "EXISTS key:0", "SET a 1") == b":1\r\n" + OOM
+    assert visit_shard.call_count == 0
