@@ -127,7 +127,6 @@ class MemoryLimit:
             self.is_exceeded = not freed
             self._bytes_before -= freed
             return chosen
-        self._is_cache_searched = False
         # Evictions that are only delayed are no reason to refuse commands.
         is_fixed = self.is_exceeded or self.policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = excess > 0 and is_fixed
@@ -144,6 +143,8 @@ class MemoryLimit:
                     self._state.deleted_bytes += live_bytes(key, ABSENT)
             else:
                 database.forget_deleted(key)
+        if self._is_cache_searched and self.excess_bytes <= 0:
+            self._is_cache_searched = False
 
     def forget_earlier(self) -> Generator[None, None, None]:
         """Removes from the cache the keys deleted before the limit was set. Runs between ticks."""

@@ -388,3 +388,18 @@ def test_ticks_do_not_search_the_cache_if_a_large_value_must_stay(write: str) ->
     with patch.object(Database, "is_settled", return_value=True) as visit_shard:
         assert server.ask(client, "EXISTS key:0", "SET a 1") == b":1\r\n" + OOM
     assert visit_shard.call_count == 0
+
+
+def test_used_keys_stay_again_after_there_were_none_to_evict() -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect(buffer_bytes=1 << 20)
+    server.ask(client, "CONFIG SET maxmemory-policy volatile-lru")
+    keys = [f"key:{number}" for number in range(175)]
+    fill(server, client, 1000, 30, "EX", "100")
+    server.ask(client, "MULTI", *[f"SET {key} {VALUE}" for key in keys], "EXEC")
+    assert server.ask(client, "DBSIZE") == b":175\r\n"
+    server.ask(client, "MULTI", *[f"EXPIRE {key} 100" for key in keys], "EXEC")
+    for number in range(200):  # each tick exceeds the limit
+        write = request("SET", f"new:{number}", VALUE * 2, "EX", 1000)
+        assert server.ask(client, write, request("EXISTS", *keys[:20])).startswith(b"+OK")
+    assert int(server.ask(client, request("EXISTS", *keys[:20]))[1:]) > 10
