@@ -24,7 +24,7 @@ from meridian_resp.keyspace.values import ABSENT, OVERHEAD_BYTES, Entry, Live, l
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Generator, Iterator
+    from collections.abc import Generator, Iterator, MutableSet
 
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
 
@@ -199,7 +199,7 @@ class MemoryLimit:
         expiring = sum([database.expiring for database in databases])
         are_rare = self._is_cache_searched or expiring < keys * _EXPIRING_SHARE_MIN
         if policy is EvictionPolicy.VOLATILE_TTL or are_rare:
-            return self._expiring_first()
+            return self._expiring_first(set())
         return self._unused(only_expiring=True)
 
     def _unused(self, *, only_expiring: bool) -> Iterator[tuple[Database, bytes, Live]]:
@@ -230,10 +230,8 @@ class MemoryLimit:
             self._at = (self._at + 1) % shards
         self._is_cache_searched = True
 
-    def _expiring_first(
-        self, taken: Container[Place] = ()
-    ) -> Iterator[tuple[Database, bytes, Live]]:
-        """Keys in the order of their expiry, except those already `taken` out of the cache."""
+    def _expiring_first(self, taken: MutableSet[Place]) -> Iterator[tuple[Database, bytes, Live]]:
+        """Keys in the order of their expiry, except those `taken`. Each is added to `taken`."""
         state = self._state
         databases = {one.keyspace_id: one for one in state.databases}
         while first := state.expiry_index.take_first():
@@ -246,6 +244,7 @@ class MemoryLimit:
                 # A different bucket means that the expiry has changed. The index then has another
                 # item for the new expiry.
                 if isinstance(live, Entry) and bucket == live.expire_at_ms // BUCKET_MS:
+                    taken.add((database, key))  # the index has an item for each write
                     yield database, key, live
 
 

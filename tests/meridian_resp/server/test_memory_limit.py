@@ -403,3 +403,15 @@ def test_used_keys_stay_again_after_there_were_none_to_evict() -> None:
         write = request("SET", f"new:{number}", VALUE * 2, "EX", 1000)
         assert server.ask(client, write, request("EXISTS", *keys[:20])).startswith(b"+OK")
     assert int(server.ask(client, request("EXISTS", *keys[:20]))[1:]) > 10
+
+
+def test_volatile_ttl_counts_a_key_once_although_it_was_written_often() -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect()
+    server.ask(client, "CONFIG SET maxmemory-policy volatile-ttl")
+    for number in range(150):
+        server.ask(client, f"SET key:{number} {VALUE} EX {100 + number}")
+        for _ in range(5):
+            server.ask(client, f"APPEND key:{number} x")
+    assert server.ask(client, request("SET", "lasting", VALUE * 50)) == b"+OK\r\n"
+    assert server.node.keyspace.state.cache_bytes < LIMIT
