@@ -6,7 +6,8 @@ the cache (see database.py), or in the order of their expiry. The LRU, LFU and r
 use the same approximate LRU.
 
 If no key may be deleted, `is_exceeded` is set, and commands that need memory are refused. If the
-values then exceed the limit by more than 1/16, the excess is kept only on disk.
+values then exceed the limit by more than 1/16, the excess is kept only on disk. The excess also
+goes to disk while evictions are delayed, but commands are not refused.
 
 Deleted keys do not count. They leave the cache as soon as their tombstones are in storage.
 """
@@ -37,6 +38,9 @@ _EXPIRING_SHARE_MIN: Final = 0.1
 #: That share includes hashes in which only fields expire, although they are not evicted. So the
 #: search also turns to the index after this many of them in a row.
 _SKIPPED_HASHES_MAX: Final = 100
+#: A tick skips this many outdated items of the expiry index (3 us each), and one more for each
+#: record that it writes. So it removes more of them than it adds.
+_OUTDATED_ITEMS_MAX: Final = 1000
 _ALL_KEYS: Final = frozenset(
     {EvictionPolicy.ALLKEYS_LRU, EvictionPolicy.ALLKEYS_LFU, EvictionPolicy.ALLKEYS_RANDOM}
 )
@@ -48,6 +52,8 @@ class MemoryLimit:
     Attributes:
         bytes_max: the limit; 0 for none.
         is_exceeded: there is no room for another key, and no key may be deleted.
+        is_searching: the last tick stopped at outdated items of the expiry index. The next one
+            continues the search for keys to evict.
     """
 
     def __init__(self, state: KeyspaceState) -> None:
@@ -55,6 +61,7 @@ class MemoryLimit:
         self.bytes_max = 0
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
+        self.is_searching = False
         self._bytes_before = 0
         #: Size of the cached keys that were deleted before the limit was set.
         self._earlier_bytes = 0
@@ -84,7 +91,7 @@ class MemoryLimit:
     @property
     def cache_bytes_max(self) -> int:
         """Cache size above which values are dropped from memory and kept only on disk."""
-        if not self.is_full:
+        if not (self.is_full or self.is_searching):
             return sys.maxsize
         return self.cache_bytes_min + self.bytes_max // 16
 
@@ -103,7 +110,7 @@ class MemoryLimit:
             self._discount_earlier()
             self._bytes_before = self._used_bytes  # or this tick would evict the whole excess
         self._state.has_memory_limit = bytes_max > 0
-        self._is_cache_searched = False
+        self._is_cache_searched = self.is_searching = False
         is_fixed = policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
 
@@ -122,9 +129,10 @@ class MemoryLimit:
         total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
         excess = total + OVERHEAD_BYTES - self.bytes_max
+        self.is_searching = False
         if excess > 0 and self._may_evict:
             chosen, freed = self._choose(excess, added)
-            self.is_exceeded = not freed
+            self.is_exceeded = not (freed or self.is_searching)
             self._bytes_before -= freed
             return chosen
         # Evictions that are only delayed are no reason to refuse commands.
@@ -194,9 +202,11 @@ class MemoryLimit:
             return iter(())
         if policy in _ALL_KEYS:
             return self._unused(only_expiring=False)
-        databases = self._state.all_databases
+        databases = self._state.databases
         keys = sum([database.count for database in databases])
         expiring = sum([database.expiring for database in databases])
+        if not expiring:
+            return iter(())
         are_rare = self._is_cache_searched or expiring < keys * _EXPIRING_SHARE_MIN
         if policy is EvictionPolicy.VOLATILE_TTL or are_rare:
             return self._expiring_first(set())
@@ -234,6 +244,8 @@ class MemoryLimit:
         """Keys in the order of their expiry, except those `taken`. Each is added to `taken`."""
         state = self._state
         databases = {one.keyspace_id: one for one in state.databases}
+        batches = {database.batch for database in state.all_databases}
+        skips_left = _OUTDATED_ITEMS_MAX + sum(map(len, batches))
         while first := state.expiry_index.take_first():
             bucket, keyspace_id, key = first
             database = databases.get(keyspace_id)
@@ -246,6 +258,11 @@ class MemoryLimit:
                 if isinstance(live, Entry) and bucket == live.expire_at_ms // BUCKET_MS:
                     taken.add((database, key))  # the index has an item for each write
                     yield database, key, live
+                    continue
+            skips_left -= 1
+            if not skips_left:
+                self.is_searching = True
+                return
 
 
 def _expires(live: Live) -> bool:

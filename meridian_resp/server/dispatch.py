@@ -241,9 +241,11 @@ class Dispatcher:
 
     def follow_memory(self) -> None:
         """Updates the out-of-memory condition. Must be called after each commit."""
-        is_exceeded = self._keyspace.memory_limit.is_exceeded
-        if is_exceeded is not self._conditions.is_out_of_memory:
-            self._conditions.set_out_of_memory(is_exceeded)
+        limit = self._keyspace.memory_limit
+        if limit.is_exceeded is not self._conditions.is_out_of_memory:
+            self._conditions.set_out_of_memory(limit.is_exceeded)
+        if limit.is_searching:
+            self._output.request_tick()
 
     # --- blocked clients ---
 

@@ -415,3 +415,59 @@ def test_volatile_ttl_counts_a_key_once_although_it_was_written_often() -> None:
             server.ask(client, f"APPEND key:{number} x")
     assert server.ask(client, request("SET", "lasting", VALUE * 50)) == b"+OK\r\n"
     assert server.node.keyspace.state.cache_bytes < LIMIT
+
+
+def with_outdated_expiries() -> tuple[SimulatedServer, MemoryClient]:
+    """A server with `volatile-ttl` whose expiry index begins with 10,000 outdated items."""
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect(buffer_bytes=1 << 20)
+    server.ask(client, "CONFIG SET maxmemory-policy volatile-ttl")
+    fill(server, client, 0, 150, "EX", "1000")
+    for seconds in range(100, 200):
+        server.ask(client, *[f"EXPIRE key:{number} {seconds}" for number in range(100)])
+    server.ask(client, *[f"EXPIRE key:{number} 2000" for number in range(100)])
+    return server, client
+
+
+def test_outdated_expiries_are_skipped_in_several_ticks() -> None:
+    server, client = with_outdated_expiries()
+    keyspace = server.node.keyspace
+    before = len(keyspace.expiry_index)
+    client.send(request("SET", "lasting", VALUE * 20))
+    server.tick()
+    assert before - len(keyspace.expiry_index) < 1100
+    server.step()
+    assert LIMIT * 0.99 < keyspace.state.cache_bytes < LIMIT
+    kept = request("EXISTS", *[f"key:{number}" for number in range(100)])
+    assert server.ask(client, kept) == b"+OK\r\n:100\r\n"
+
+
+def test_writes_are_accepted_and_the_cache_is_limited_while_expiries_are_skipped() -> None:
+    server, client = with_outdated_expiries()
+    state = server.node.keyspace.state
+    for number in range(8):
+        client.send(request("SET", number, VALUE * 10, "EX", 3000))
+        server.tick()
+        assert client.take() == b"+OK\r\n"
+        assert state.cache_bytes < LIMIT * 1.07
+    trio.run(server.node.value_loading.load)
+    assert server.ask(client, "DBSIZE") == b":%d\r\n" % len(list(state.databases[0].cached()))
+    assert LIMIT * 0.99 < state.cache_bytes < LIMIT
+
+
+def test_outdated_expiries_are_skipped_faster_than_they_are_added() -> None:
+    server, client = with_outdated_expiries()
+    index = server.node.keyspace.expiry_index
+    before = len(index)
+    renew = "for i = 1, 3000 do redis.call('set', i, 1, 'ex', 5000) end"
+    client.send(request("EVAL", renew, 0))
+    server.tick()
+    assert len(index) <= before - 1000
+
+
+def test_outdated_expiries_do_not_delay_oom_if_no_key_expires() -> None:
+    server, client = with_outdated_expiries()
+    server.ask(client, *[f"PERSIST key:{number}" for number in range(150)])
+    client.send(request("SET", "lasting", VALUE * 30))
+    server.tick()
+    assert server.ask(client, "SET a 1") == b"+OK\r\n" + OOM
