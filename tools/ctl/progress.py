@@ -88,6 +88,7 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
         elif _is_idle(plan := _automatic_plan(cluster)):
             yield Line("no more partitions to move", {"epoch": plan.epoch, "is_settled": True})
             return
+        yield from bar.explain(status)
         bar.pause(status)
 
 
@@ -106,6 +107,7 @@ def wait_drained(cluster: Cluster, node: str, pace: Pace) -> Iterator[Line]:
             plan = _automatic_plan(cluster)
             if _is_idle(plan) and _needed_copies(cluster, node):
                 raise Failure(" ".join([f"{line.text}. No move is possible.", *plan.notes]))
+        yield from bar.explain(status)
         bar.pause(status, line.text)
     yield line
 
@@ -189,11 +191,8 @@ class _Bar:
         moves, before, left = status.moves, self._moves, len(status.moves.items)
         if left != len(before.items) or moves.bytes_left < before.bytes_left:
             self._progressed_at, self._is_explained = self._pace.clock(), False
-        is_slow = left and self._pace.clock() - self._progressed_at > self._pace.slow_s
-        if is_slow and status.troubles and not self._is_explained:
-            self._is_explained, self._text = True, ""
-            lines = [f"! {trouble}" for trouble in status.troubles]
-            yield Line("\n".join(lines), {"troubles": status.troubles})
+        if left:
+            yield from self.explain(status)
         self._moves, self._total = moves, max(self._total, left)
         text = _summary(moves, labels(status.names))
         if text != self._text:
@@ -205,6 +204,14 @@ class _Bar:
                 "seconds_left": moves.seconds_left,
             }
             yield Line(f"{bar_of(self._total - left, self._total)} {text}", data, is_progress=True)
+
+    def explain(self, status: Status) -> Iterator[Line]:
+        """Yields the warnings of the cluster once, if nothing has progressed for a while."""
+        is_slow = self._pace.clock() - self._progressed_at > self._pace.slow_s
+        if is_slow and status.troubles and not self._is_explained:
+            self._is_explained, self._text = True, ""
+            lines = [f"! {trouble}" for trouble in status.troubles]
+            yield Line("\n".join(lines), {"troubles": status.troubles})
 
     def pause(self, status: Status, *remarks: str) -> None:
         if self._pace.clock() - self._progressed_at > self._pace.stuck_s:

@@ -115,3 +115,17 @@ def test_waiting_shows_once_why_nothing_moves() -> None:
                 shown.append((pace.clock(), line.text))
     ((at_s, text),) = [line for line in shown if not line[1].startswith("[")]
     assert at_s == 12 and "! node db3 (127.0.0.1:17404) is dead" in text
+
+
+def test_waiting_shows_why_a_node_keeps_its_copies_after_the_moves() -> None:
+    moved = finish_moves(committed(DRAINING))
+    cluster, slept = fake_cluster(moved, D), list[float]()
+    cluster.figures = statistics_of(moved, B)
+    pace = Pace(interval_s=6, stuck_s=30, sleep=slept.append, clock=lambda: sum(slept))
+    shown: list[tuple[float, str]] = []
+    with cluster_server(cluster) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure, match="for 30 s"):
+            for line in wait_drained(Cluster(connection), B, pace):
+                shown.append((pace.clock(), line.text))
+    ((at_s, text),) = shown
+    assert at_s == 12 and text.startswith("! ")
