@@ -156,13 +156,15 @@ class MemoryLimit:
 
     def forget_earlier(self) -> Generator[None, None, None]:
         """Removes from the cache the keys deleted before the limit was set. Runs between ticks."""
-        for database in list(self._state.all_databases):
-            for hot, cold in zip(database.hot, database.cold, strict=True):
-                for key in [key for part in (hot, cold) for key in part if part[key] is ABSENT]:
+        for shard in range(SHARDS):
+            # A slice covers all databases, because SWAPDB may exchange them before the next one.
+            for database in self._state.all_databases:
+                parts = database.hot[shard], database.cold[shard]
+                for key in [key for part in parts for key in part if part[key] is ABSENT]:
                     self._state.note_deleted(database, key)
                     self._earlier_bytes = max(self._earlier_bytes - live_bytes(key, ABSENT), 0)
-                self.forget_deleted()
-                yield
+            self.forget_deleted()
+            yield
         self._earlier_bytes = 0
 
     def _discount_earlier(self) -> None:

@@ -471,3 +471,19 @@ def test_outdated_expiries_do_not_delay_oom_if_no_key_expires() -> None:
     client.send(request("SET", "lasting", VALUE * 30))
     server.tick()
     assert server.ask(client, "SET a 1") == b"+OK\r\n" + OOM
+
+
+async def test_keys_deleted_before_the_limit_displace_none_after_a_swap(
+    autojump_clock: object,
+) -> None:
+    async with serving() as server:
+        client = server.connect()
+        server.ask(client, "SELECT 1")
+        fill(server, client, 0, 1100)
+        server.ask(client, request("DEL", *[f"key:{number}" for number in range(1000)]))
+        server.ask(client, f"CONFIG SET maxmemory {LIMIT} maxmemory-policy allkeys-lru")
+        for _ in range(20):
+            await trio.lowlevel.checkpoint()
+        server.ask(client, "SWAPDB 0 1", "SELECT 0")
+        await trio.sleep(2)
+        assert server.ask(client, "DBSIZE") == b":100\r\n"
