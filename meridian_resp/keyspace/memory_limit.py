@@ -97,7 +97,7 @@ class MemoryLimit:
 
     @property
     def cache_bytes_min(self) -> int:
-        """Cache size below which dropping values would clear `is_full`; 0 without a limit."""
+        """Cache size to keep when values are dropped, or there would seem to be room again."""
         if not self.bytes_max:
             return 0
         return self.bytes_max + self._state.deleted_bytes + self._earlier_bytes

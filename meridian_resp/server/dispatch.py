@@ -382,7 +382,7 @@ class Dispatcher:
         return None
 
     def _lacks_memory(self, session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
-        """Returns whether a command must be refused, if the last tick ended above `maxmemory`."""
+        """Returns whether a command must get OOM. Earlier ones of this tick may have made room."""
         is_needed = needs_memory(session, spec)
         may_run_script = spec.name == "exec" or Flag.MAY_REPLICATE in spec.flags
         if (is_needed or may_run_script) and not self._conditions.is_busy:

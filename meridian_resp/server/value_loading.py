@@ -37,7 +37,7 @@ class ValueLoading:
         self._must_restart = False
 
     def wake(self) -> None:
-        """Requests loading all values if `maxmemory` is set. This is cheap if they are cached."""
+        """Requests a new pass over all keys if `maxmemory` is set."""
         if self._keyspace.memory_limit.bytes_max:
             self._must_restart = True
             self._wakeup.ring()
