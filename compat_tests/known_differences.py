@@ -518,7 +518,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "CLIENT PAUSE",
         "ALL delays every command; WRITE also delays PFCOUNT",
         "never delays PING, AUTH, HELLO, QUIT, RESET and CLIENT. WRITE does not delay PFCOUNT",
-        "Health checks keep passing, and CLIENT UNPAUSE can end any pause. PFCOUNT does not write.",
+        "Health checks pass, and CLIENT UNPAUSE can end any pause. PFCOUNT does not write.",
     ),
     KnownDifference(
         "client-setinfo",
