@@ -583,7 +583,12 @@ def _needs_leader(command: _Command, context: Context) -> bool:
     session = context.script_client or context.session
     if command.is_write or isinstance(session, ProxySession):
         return False
-    return bool(session.watch_requests) or context.server.tracking.needs_leader(session)
+    if session.watch_requests:
+        # After a failed WATCH, EXEC fails anyway, and clients do not send UNWATCH.
+        last = next(reversed(session.watch_requests.values()))
+        if not last.is_settled or last.versions is not None:
+            return True
+    return context.server.tracking.needs_leader(session)
 
 
 def _watched_versions(session: Session) -> dict[bytes, int] | None:

@@ -100,3 +100,17 @@ async def test_a_read_after_watch_is_not_older_than_the_watched_version(
     assert await client.ask("MULTI", f"APPEND {A} er", "EXEC") == [5]
     servers.isolate(2)
     assert await client.ask(f"EXISTS {A}") == 1, "without a watch, the replica answers again"
+
+
+async def test_a_replica_answers_after_a_watch_has_failed(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """redis-py then returns the connection to its pool without UNWATCH."""
+    client = servers.connect(2)
+    assert await client.ask("READONLY", f"SET {A} 1") == "OK"
+    await trio.sleep(1)
+    servers.kill(1)
+    servers.kill(3)
+    assert str(await client.ask(f"WATCH {A}")).startswith("NOQUORUM")
+    assert await client.ask(f"GET {A}") == "1"
+    assert await client.ask(*INCREMENT) is None
