@@ -367,6 +367,8 @@ class Replicas:
                 need = max(group.majority, min(need, len(group.replicas)))
         else:
             need = _need_of(group, level, is_write=is_write)
+            if session.watch_requests and need == 1 and not is_write and is_watching(session):
+                need = group.majority
         session.needs.append(pair := (group, need))
         self._uses.append((session, len(session.replies.ready), pair))
         if is_write:
@@ -458,6 +460,17 @@ def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
     return keyspace.undivided.count + sum(
         [max(log.counts.keys, log.may_have_keys) for log in logs]
     )
+
+
+def is_watching(session: Session) -> bool:
+    """Returns whether the session has a WATCH that has not failed. Its reads then need a quorum.
+
+    A follower's value may be older than the watched version, and the leader's may be undone. EXEC
+    would succeed in both cases.
+    """
+    # After a failed WATCH, EXEC fails anyway, and clients do not send UNWATCH.
+    last = next(reversed(session.watch_requests.values()), None)
+    return last is not None and (not last.is_settled or last.versions is not None)
 
 
 def _need_of(group: Group, level: str, *, is_write: bool) -> int:

@@ -35,7 +35,7 @@ from meridian_resp.routing.forward_execution import (
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
 from meridian_resp.routing.messages import USERS_PROTOCOL, ForwardedRequest, Kind
-from meridian_resp.routing.replicas import ONE
+from meridian_resp.routing.replicas import ONE, is_watching
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import (
     Later,
@@ -575,19 +575,12 @@ def _must_run_here(context: Context) -> bool:
 
 
 def _needs_leader(command: _Command, context: Context) -> bool:
-    """Returns whether a command is a read that a follower must not answer, even at ONE.
-
-    A client-side cache could keep a stale value. After WATCH, the value could be older than the
-    watched version, and EXEC would succeed although the client has missed a change.
-    """
+    """Returns whether a command is a read after WATCH, or for a client-side cache."""
     session = context.script_client or context.session
     if command.is_write or isinstance(session, ProxySession):
         return False
-    if session.watch_requests:
-        # After a failed WATCH, EXEC fails anyway, and clients do not send UNWATCH.
-        last = next(reversed(session.watch_requests.values()))
-        if not last.is_settled or last.versions is not None:
-            return True
+    if session.watch_requests and is_watching(session):
+        return True
     return context.server.tracking.needs_leader(session)
 
 

@@ -114,3 +114,18 @@ async def test_a_replica_answers_after_a_watch_has_failed(
     assert str(await client.ask(f"WATCH {A}")).startswith("NOQUORUM")
     assert await client.ask(f"GET {A}") == "1"
     assert await client.ask(*INCREMENT) is None
+
+
+@pytest.mark.parametrize("level", ["READONLY", "CONSISTENCY ONE"])
+@pytest.mark.parametrize("number", [1, 2], ids=["leader", "follower"])
+async def test_a_read_after_watch_does_not_return_an_uncommitted_value(
+    servers: JoinedServers, autojump_clock: Clock, level: str, number: int
+) -> None:
+    """If that write is undone, the watched version is current again, and EXEC succeeds."""
+    client = servers.connect(number)
+    assert await client.ask(f"SET {A} 100", level, f"WATCH {A}") == "OK"
+    servers.isolate(1)
+    writer = servers.connect(1)
+    writer.send(f"INCRBY {A} 50")
+    assert await writer.take() == []
+    assert await client.ask(f"GET {A}") != "150"
