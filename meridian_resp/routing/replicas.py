@@ -348,9 +348,19 @@ class Replicas:
     # --- consistency levels ---
 
     def level_of(self, session: Session, is_write: bool) -> str:
-        if session.is_readonly and not (is_write or session.consistency):
-            return "ONE"
-        return session.consistency or self.default_level
+        """Returns the consistency level of a request.
+
+        A read after WATCH needs a quorum. At ONE, its value could be older than the watched
+        version, or be undone later. EXEC would succeed in both cases.
+        """
+        level = session.consistency or self.default_level
+        if is_write:
+            return level
+        if session.is_readonly and not session.consistency:
+            level = "ONE"
+        if session.watch_requests and level in ONE and not _has_failed_watch(session):
+            return "QUORUM"
+        return level
 
     def use(self, session: Session, partition: Partition, level: str, is_write: bool) -> None:
         """Holds the session's replies of this tick until the consistency level is satisfied.
@@ -367,8 +377,6 @@ class Replicas:
                 need = max(group.majority, min(need, len(group.replicas)))
         else:
             need = _need_of(group, level, is_write=is_write)
-            if session.watch_requests and need == 1 and not is_write and is_watching(session):
-                need = group.majority
         session.needs.append(pair := (group, need))
         self._uses.append((session, len(session.replies.ready), pair))
         if is_write:
@@ -462,15 +470,13 @@ def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
     )
 
 
-def is_watching(session: Session) -> bool:
-    """Returns whether the session has a WATCH that has not failed. Its reads then need a quorum.
+def _has_failed_watch(session: Session) -> bool:
+    """Returns whether the newest WATCH has failed. EXEC then fails too.
 
-    A follower's value may be older than the watched version, and the leader's may be undone. EXEC
-    would succeed in both cases.
+    Clients send no UNWATCH in that case, so the connection may keep its watches for long.
     """
-    # After a failed WATCH, EXEC fails anyway, and clients do not send UNWATCH.
-    last = next(reversed(session.watch_requests.values()), None)
-    return last is not None and (not last.is_settled or last.versions is not None)
+    newest = next(reversed(session.watch_requests.values()))
+    return bool(newest.is_settled and newest.versions is None)
 
 
 def _need_of(group: Group, level: str, *, is_write: bool) -> int:

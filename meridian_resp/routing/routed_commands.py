@@ -35,7 +35,7 @@ from meridian_resp.routing.forward_execution import (
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
 from meridian_resp.routing.messages import USERS_PROTOCOL, ForwardedRequest, Kind
-from meridian_resp.routing.replicas import ONE, is_watching
+from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import (
     Later,
@@ -204,7 +204,7 @@ class RoutedCommands:
             if spec.name not in SPLIT_COMMANDS or stays_here:
                 raise
             level = self._replicas.level_of(context.session, command.is_write)
-            if level in ONE and _needs_leader(command, context):
+            if level in ONE and _may_be_cached(command, context):
                 level = "QUORUM"
             return self._gathering.split(
                 context.session, spec, arguments, level, reply_bytes_max(context)
@@ -221,7 +221,7 @@ class RoutedCommands:
         self, command: _Command, context: Context, arguments: list[bytes], slot: int
     ) -> Outcome:
         session, replicas = context.session, self._replicas
-        level = session.consistency or replicas.level_of(session, command.is_write)
+        level = replicas.level_of(session, command.is_write)
         partition = self._served[slot]
         if self._routing.is_down:
             self._routing.partition_of(slot)
@@ -287,7 +287,7 @@ class RoutedCommands:
         is_blocking = command.is_blocking and may_block(command.spec, arguments)
         if is_blocking and command.is_for_replicas and level in ONE:
             level = "QUORUM"  # only the leader wakes blocked clients
-        if level in ONE and _needs_leader(command, context):
+        if level in ONE and _may_be_cached(command, context):
             level = "QUORUM"
         if level in ONE and command.is_for_replicas and slot not in session.forwarded:
             outcome = self._read_copy(command, context, arguments, slot)
@@ -574,14 +574,11 @@ def _must_run_here(context: Context) -> bool:
     return is_forwarded or context.server.is_in_transaction or session.is_blocked
 
 
-def _needs_leader(command: _Command, context: Context) -> bool:
-    """Returns whether a command is a read after WATCH, or for a client-side cache."""
+def _may_be_cached(command: _Command, context: Context) -> bool:
+    """Returns whether a command is a read for a client-side cache, which needs the leader."""
     session = context.script_client or context.session
-    if command.is_write or isinstance(session, ProxySession):
-        return False
-    if session.watch_requests and is_watching(session):
-        return True
-    return context.server.tracking.needs_leader(session)
+    is_own = not isinstance(session, ProxySession)
+    return is_own and not command.is_write and context.server.tracking.needs_leader(session)
 
 
 def _watched_versions(session: Session) -> dict[bytes, int] | None:

@@ -11,7 +11,9 @@ from meridian_resp.keyspace import watches
 from tests.harness.joined_servers import KEYS, JoinedServers
 
 A = KEYS[1]
+B = f"{{{A}}}uncommitted"
 INCREMENT = ("MULTI", f"INCR {A}", "EXEC")
+READS = {"GET": [f"GET {B}"], "EXEC": ["MULTI", f"GET {B}", "EXEC"], "KEYS": ["KEYS *"]}
 
 
 async def drop_tombstone(servers: JoinedServers, number: int) -> None:
@@ -117,15 +119,16 @@ async def test_a_replica_answers_after_a_watch_has_failed(
 
 
 @pytest.mark.parametrize("level", ["READONLY", "CONSISTENCY ONE"])
-@pytest.mark.parametrize("number", [1, 2], ids=["leader", "follower"])
+@pytest.mark.parametrize("number", [1, 4], ids=["leader", "other node"])
+@pytest.mark.parametrize("read", READS.values(), ids=READS)
 async def test_a_read_after_watch_does_not_return_an_uncommitted_value(
-    servers: JoinedServers, autojump_clock: Clock, level: str, number: int
+    servers: JoinedServers, autojump_clock: Clock, level: str, number: int, read: list[str]
 ) -> None:
-    """If that write is undone, the watched version is current again, and EXEC succeeds."""
+    """A change of leader may undo that write, and EXEC would not notice."""
     client = servers.connect(number)
-    assert await client.ask(f"SET {A} 100", level, f"WATCH {A}") == "OK"
-    servers.isolate(1)
+    assert await client.ask(f"SET {A} old", level, f"WATCH {A}") == "OK"
+    servers.held |= {(1, 2), (1, 3)}
     writer = servers.connect(1)
-    writer.send(f"INCRBY {A} 50")
+    writer.send(f"SET {B} uncommitted")
     assert await writer.take() == []
-    assert await client.ask(f"GET {A}") != "150"
+    assert "uncommitted" not in str(await client.ask(*read))
