@@ -227,7 +227,8 @@ class Overview:
         """Returns the unfinished moves, the running ones first. A throttle of 0 means none."""
         current, items = self._map, []
         splitting, wished = current.splitting(), SlotSet.union(current.wanted_owners.values())
-        declining = [node for node, it in self._reports.items() if isinstance(it, DiskReport)]
+        # These nodes may not accept leadership, so a hand-over to them does not count as a move.
+        troubled = [node for node, it in self._reports.items() if isinstance(it, DiskReport)]
         for partition, state in zip(current.partitions.values(), self.partitions, strict=True):
             if partition.number in splitting:
                 items.append(self._move(partition, state, "splitting"))
@@ -235,7 +236,7 @@ class Overview:
                 items.append(self._move(partition, state, "copying"))
             elif partition.planned or partition.slots & wished:
                 items.append(self._move(partition, state, "queued"))
-            elif state.wanted[0] in {*state.in_sync} - {state.leader, *declining}:
+            elif state.wanted[0] in {*state.in_sync} - {state.leader, *troubled}:
                 items.append(self._move(partition, state, "handing over"))
         queued = sum(move.state == "queued" for move in items)
         return Moves(

@@ -372,7 +372,7 @@ class Transfers:
             )
             self._post(transfer.peer, TransferEnd(transfer.number))
             pause_s, self._has_transfer_failed = _AFTER_ERROR_S, True
-            self._troubles[need.group] = f"{FAILED_COPY} {transfer.group} and tries again: {error}"
+            self._troubles[need.group] = f"{FAILED_COPY} {transfer.group} and will retry: {error}"
             await self._remove_files(transfer)
         self._retry_at[transfer.group] = trio.current_time() + pause_s
         del self.receiving[transfer.group]

@@ -95,7 +95,7 @@ def _hand_back(state: NodeState) -> None:
 
 
 def _find_willing(state: NodeState, group: Group, links: list[Link]) -> list[Link]:
-    """Returns the peers that should rather lead the group than this node."""
+    """Returns the peers to which this node may hand over the group."""
     links = [link for link in links if group.number not in link.damaged]
     willing = [link for link in links if not link.is_declining]
     if willing or not (state.is_unfit or group.is_damaged):

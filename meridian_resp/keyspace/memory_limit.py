@@ -136,8 +136,8 @@ class MemoryLimit:
             self._bytes_before -= freed
             return chosen
         # Evictions that are only delayed are no reason to refuse commands.
-        is_fixed = self.is_exceeded or self.policy is EvictionPolicy.NOEVICTION
-        self.is_exceeded = excess > 0 and is_fixed
+        must_refuse = self.is_exceeded or self.policy is EvictionPolicy.NOEVICTION
+        self.is_exceeded = excess > 0 and must_refuse
         return []
 
     def forget_deleted(self) -> None:

@@ -240,7 +240,10 @@ class Dispatcher:
         self._conditions.change_state(session)
 
     def follow_memory(self) -> None:
-        """Updates the out-of-memory condition. Must be called after each commit."""
+        """Updates the out-of-memory condition. Must be called after each commit.
+
+        Requests another tick while the search for keys to evict is unfinished.
+        """
         limit = self._keyspace.memory_limit
         if limit.is_exceeded is not self._conditions.is_out_of_memory:
             self._conditions.set_out_of_memory(limit.is_exceeded)

@@ -205,7 +205,7 @@ def test_a_cluster_node_on_a_full_disk_reopens_an_overrun_segment() -> None:
     assert found(log.recover()) == list(range(1, 36))
 
 
-def test_a_restart_keeps_the_room_of_the_log_on_a_disk_that_gives_none_back() -> None:
+def test_a_restart_keeps_log_space_that_could_not_be_allocated_again() -> None:
     """That happens above a quota, or if root has used the blocks that are reserved for it."""
     log = Log()
     log.segment(1, [1, 2])
