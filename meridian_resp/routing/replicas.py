@@ -351,12 +351,14 @@ class Replicas:
         """Returns the consistency level of a request.
 
         A read after WATCH needs a quorum. At ONE, its value could be older than the watched
-        version, or be undone later. EXEC would succeed in both cases.
+        version, or be undone later. EXEC would succeed in both cases. Writes such as EVAL and
+        GETEX return values too, so only an EXEC that writes stays at ONE.
         """
         level = session.consistency or self.default_level
         if is_write:
-            return level
-        if session.is_readonly and not session.consistency:
+            if session.queue is not None:
+                return level
+        elif session.is_readonly and not session.consistency:
             level = "ONE"
         if session.watch_requests and level in ONE and not _has_failed_watch(session):
             return "QUORUM"
@@ -376,7 +378,7 @@ class Replicas:
             else:
                 need = max(group.majority, min(need, len(group.replicas)))
         else:
-            need = _need_of(group, level, is_write=is_write)
+            need = _need_of(group, level)
         session.needs.append(pair := (group, need))
         self._uses.append((session, len(session.replies.ready), pair))
         if is_write:
@@ -479,7 +481,7 @@ def _has_failed_watch(session: Session) -> bool:
     return bool(newest.is_settled and newest.versions is None)
 
 
-def _need_of(group: Group, level: str, *, is_write: bool) -> int:
+def _need_of(group: Group, level: str) -> int:
     """Converts a level other than QUORUM to a number of voters for `Replicator.wait`."""
     if level in ONE:
         return 1
@@ -491,4 +493,4 @@ def _need_of(group: Group, level: str, *, is_write: bool) -> int:
         raise CommandError(
             f"NOQUORUM needed {need} replicas, but the key has only {voters}; nothing was done"
         )
-    return max(need, group.majority) if is_write or level == "ALL" else need
+    return max(need, group.majority)

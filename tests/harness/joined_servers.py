@@ -48,14 +48,14 @@ def key_in(slots: range, prefix: str = "k") -> str:
 KEYS = {1: key_in(range(5461)), 2: key_in(range(5461, 10923)), 3: key_in(range(10923, 16384))}
 
 
-def replicated_map(count: int = 3) -> ClusterMap:
-    """Returns a map with three partitions on servers 1 to 3. Further servers have no data."""
+def replicated_map(count: int = 3, replicas: int = 3) -> ClusterMap:
+    """Returns a map with three partitions on servers 1 to `replicas`. Others have no data."""
     plain = map_of({number: THIRDS.get(number, "") for number in range(1, count + 1)})
     partitions = {}
     for number, partition in plain.partitions.items():
-        nodes = tuple(node_id((number - 1 + step) % 3 + 1) for step in range(3))
+        nodes = tuple(node_id((number - 1 + step) % replicas + 1) for step in range(replicas))
         partitions[number] = replace(partition, placements=(("dc1", nodes),), voters=nodes)
-    return replace(plain, replicas=3, partitions=partitions)
+    return replace(plain, replicas=replicas, partitions=partitions)
 
 
 class Client:
@@ -349,7 +349,9 @@ class JoinedServers:
 
 
 @asynccontextmanager
-async def joined(count: int = 3, **options: Any) -> AsyncIterator[JoinedServers]:
+async def joined(
+    count: int = 3, *, replicas: int = 3, **options: Any
+) -> AsyncIterator[JoinedServers]:
     """Runs servers with `replicated_map`."""
     clock = trio.lowlevel.current_clock()
     assert isinstance(clock, trio.testing.MockClock), "the test must use autojump_clock"
@@ -358,7 +360,7 @@ async def joined(count: int = 3, **options: Any) -> AsyncIterator[JoinedServers]
         nursery.start_soon(servers.deliver)
         for number in range(1, count + 1):
             await servers.start(number)
-        servers.set_map(replicated_map(count))
+        servers.set_map(replicated_map(count, replicas))
         await servers.settle()
         yield servers
         nursery.cancel_scope.cancel()

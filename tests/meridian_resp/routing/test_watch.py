@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 import trio
 import trio.testing
 from trio.abc import Clock
 
 from meridian_resp.keyspace import watches
-from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.histories import Error
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
 
 A = KEYS[1]
 B = f"{{{A}}}uncommitted"
@@ -132,3 +135,54 @@ async def test_a_read_after_watch_does_not_return_an_uncommitted_value(
     writer.send(f"SET {B} uncommitted")
     assert await writer.take() == []
     assert "uncommitted" not in str(await client.ask(*read))
+
+
+async def increment_while_a_write_is_undone(
+    servers: JoinedServers, number: int, level: str, read: str, minority: set[int]
+) -> None:
+    """Runs a check-and-set whose read reaches a leader that has only a minority."""
+    client = servers.connect(number)
+    assert await client.ask(f"SET {A} 1", f"CONSISTENCY {level}", f"WATCH {A}") == "OK"
+    for inside, outside in product(minority, set(servers.running) - minority):
+        servers.held |= {(inside, outside), (outside, inside)}
+    writer = servers.connect(1)
+    writer.send(f"SET {A} 100")
+    assert await writer.take() == []
+    value = await client.ask(read)
+    assert await servers.ask(3, f"GET {A}") == "1", "the majority has elected another leader"
+    servers.heal()
+    await servers.settle()
+    assert await servers.ask(1, f"GET {A}") == "1", "the write was undone"
+    if isinstance(value, Error):
+        assert value.startswith("NOQUORUM")
+        value = await client.ask(read)
+    assert await client.ask("MULTI", f"SET {A} {int(value) + 1}", "EXEC") == ["OK"]
+    assert await servers.ask(1, f"GET {A}") == "2"
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["leader", "other node"])
+@pytest.mark.parametrize(
+    "read", [f"EVAL return(redis.call('get',KEYS[1])) 1 {A}", f"GETEX {A}", f"SET {A} 0 NX GET"]
+)
+async def test_a_check_and_set_may_read_with_a_command_that_can_write(
+    servers: JoinedServers, autojump_clock: Clock, number: int, read: str
+) -> None:
+    await increment_while_a_write_is_undone(servers, number, "ONE", read, minority={1, 4})
+
+
+@pytest.mark.parametrize("number", [1, 2], ids=["leader", "follower"])
+async def test_a_check_and_set_may_read_at_two_of_five_copies(
+    autojump_clock: Clock, number: int
+) -> None:
+    async with joined(5, replicas=5) as servers:
+        await increment_while_a_write_is_undone(servers, number, "2", f"GET {A}", minority={1, 2})
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["leader", "other node"])
+async def test_the_transaction_of_a_check_and_set_keeps_its_level(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    client = servers.connect(number)
+    assert await client.ask("CONSISTENCY ONE", f"WATCH {A}") == "OK"
+    servers.held |= {(1, 2), (1, 3)}
+    assert await client.ask(*INCREMENT) == [1]
