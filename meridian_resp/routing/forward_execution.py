@@ -104,6 +104,10 @@ class ProxySession(InternalSession):
     def origin(self) -> Origin:
         return self.peer, self.request.client
 
+    @property
+    def is_from_this_node(self) -> bool:
+        return self.peer.replication is None
+
     def find_permissions(self) -> Permissions | None:
         """Returns the permissions for the scripts of the request. Raises CommandError."""
         try:

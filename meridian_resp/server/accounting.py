@@ -10,6 +10,7 @@ from typing import Final
 
 from meridian_resp.commands.server.monitor import format_monitor_line
 from meridian_resp.protocol.replies import error
+from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.output import Output
 from meridian_resp.session.context import Context
@@ -90,6 +91,9 @@ class Accounting:
             self._latency.add(event, now_s, usec // 1000)
 
     def feed_monitors(self, session: Session, arguments: list[bytes]) -> None:
+        is_own_request = isinstance(session, ProxySession) and session.is_from_this_node
+        if is_own_request and not self._context.server.is_in_transaction:
+            return  # it was shown when this node forwarded it
         if not any(monitor.is_dirty for monitor in self._conditions.monitors):
             self._monitored_bytes = 0  # earlier lines are sent, or count in `replies.size`
         is_in_script = self._context.script_client is not None
