@@ -368,3 +368,26 @@ def _compare(
                 waiting.remove(one)
     for key in ("a", "b", "c"):
         both.do("LRANGE", key, 0, -1)
+
+
+def test_the_slow_log_gets_a_blocked_command_when_it_is_served(both: Both) -> None:
+    """The time to serve it counts, which can be long with a high COUNT."""
+
+    def count_entries() -> list[int]:
+        logs = both.values("SLOWLOG", "GET", "-1")
+        return [sum(entry[3][0] == b"BLPOP" for entry in log) for log in logs]
+
+    worker = both.another()
+    both.do("CONFIG", "SET", "slowlog-log-slower-than", "0")
+    try:
+        both.do("SLOWLOG", "RESET")
+        block(worker, "BLPOP", "k", 600)
+        assert count_entries() == [0, 0]
+        both.do("RPUSH", "k", "job")
+        worker.reply()
+        assert count_entries() == [1, 1]
+        both.pipeline(["MULTI"], ["BLPOP", "k", 600], ["EXEC"])
+        assert count_entries() == [2, 2]
+    finally:
+        both.do("CONFIG", "SET", "slowlog-log-slower-than", "10000")
+        both.do("SLOWLOG", "RESET")

@@ -313,7 +313,9 @@ class Dispatcher:
         if isinstance(outcome, WaitForKeys):
             return False
         assert not isinstance(outcome, (Slices, Later)), f"{runnable.name} blocks and is long"
-        runnable.usec += (time.perf_counter() - started) * 1e6
+        took_s = time.perf_counter() - started
+        runnable.usec += took_s * 1e6
+        self.accounting.report_slow(session, runnable.spec.flags, command.arguments, took_s)
         if (command.level or self._conditions.default_level) == "LINEARIZABLE":
             self.must_sync.add(session)
         self._long_commands.end(session, outcome)
@@ -504,7 +506,9 @@ class Dispatcher:
         if isinstance(outcome, Slices):
             self._account_at_end(session, runnable, arguments, outcome)
         else:
-            self.account(session, runnable, arguments, time.perf_counter() - started)
+            took_s = time.perf_counter() - started
+            is_blocked = outcome.__class__ is WaitForKeys and not context.server.is_in_transaction
+            self.account(session, runnable, arguments, took_s, is_blocked=is_blocked)
         if self._conditions.monitors:
             # A script was shown when it began, unless it was refused or forwarded.
             flags, has_begun = runnable.spec.flags, self.accounting.scripts_shown > scripts_shown
@@ -568,10 +572,12 @@ class Dispatcher:
         took_s: float,
         *,
         level: str | None = None,
+        is_blocked: bool = False,
     ) -> None:
         """Counts one execution, and adds it to SLOWLOG and LATENCY if it was slow.
 
-        `level` is the consistency level of the command; by default that of the session.
+        `level` is the consistency level of the command; by default that of the session. A blocked
+        command is added to SLOWLOG and LATENCY when it is served.
         """
         runnable.add(took_s)
         self.accounting.total_calls += 1
@@ -583,7 +589,7 @@ class Dispatcher:
             runnable.calls_at_level[label] = runnable.calls_at_level.get(label, 0) + 1
         if (level or self._conditions.default_level) == "LINEARIZABLE":
             self.must_sync.add(session)
-        if Flag.SCRIPT not in runnable.spec.flags:
+        if not is_blocked and Flag.SCRIPT not in runnable.spec.flags:
             self.accounting.report_slow(session, runnable.spec.flags, arguments, took_s)
 
     def execute_queued(self, session: Session) -> bytes:
