@@ -9,6 +9,9 @@ If no key may be deleted, `is_exceeded` is set, and commands that need memory ar
 values then exceed the limit by more than 1/16, the excess is kept only on disk. The excess also
 goes to disk while evictions are delayed, but commands are not refused.
 
+Keys that are only on disk count once they are loaded. Clients may refill freed room before that.
+So after there was room, loading continues up to 1/32 above the limit while commands are refused.
+
 Deleted keys do not count. They leave the cache as soon as their tombstones are in storage.
 """
 
@@ -69,6 +72,9 @@ class MemoryLimit:
         self._at = 0
         #: The cached keys without expiry alone exceed the limit, so searching them is useless.
         self._is_cache_searched = False
+        #: There was room since the values last exceeded `_margin_bytes`. Without this condition,
+        #: an idle server would load and drop large values forever.
+        self._had_room = False
 
     @property
     def _used_bytes(self) -> int:
@@ -83,6 +89,15 @@ class MemoryLimit:
     def is_full(self) -> bool:
         """There is no room, and no key can be evicted now, for example during CLIENT PAUSE."""
         return self.is_exceeded or (not self._may_evict and self.excess_bytes > 0)
+
+    @property
+    def may_load_excess(self) -> bool:
+        """Keys may be loaded from disk although there is no room."""
+        return self.is_exceeded and self._had_room and self.excess_bytes <= self._margin_bytes
+
+    @property
+    def _margin_bytes(self) -> int:
+        return self.bytes_max // 32
 
     @property
     def _may_evict(self) -> bool:
@@ -118,7 +133,7 @@ class MemoryLimit:
         """Clears `is_exceeded` if earlier commands of this tick have freed enough memory."""
         self._state.write_changes()  # updates `deleted_bytes`
         if self.excess_bytes <= 0:
-            self.is_exceeded = False
+            self.is_exceeded, self._had_room = False, True
 
     def choose_evictions(self) -> list[Place]:
         """Returns the keys to evict. The caller must delete them, and then commit the tick."""
@@ -129,6 +144,7 @@ class MemoryLimit:
         total = self._used_bytes
         added, self._bytes_before = total - self._bytes_before, total
         excess = total + OVERHEAD_BYTES - self.bytes_max
+        self._had_room = excess <= (self._margin_bytes if self._had_room else 0)
         self.is_searching = False
         if excess > 0 and self._may_evict:
             chosen, freed = self._choose(excess, added)

@@ -2,7 +2,7 @@
 
 Runs after the start, after each change of the limit, and after values have left the cache. When
 the limit is reached, keys are evicted while loading continues. If no key may be evicted, loading
-pauses until there is room. So loading stays within the limit, however much data is on disk.
+pauses until there is room. So loading stays near the limit, however much data is on disk.
 """
 
 from __future__ import annotations
@@ -44,8 +44,7 @@ class ValueLoading:
 
     def resume(self) -> None:
         """Continues loading if keys are missing and there is room. Must be called periodically."""
-        limit = self._keyspace.memory_limit
-        if limit.bytes_max and self._is_incomplete and not limit.is_full:
+        if self._keyspace.memory_limit.bytes_max and self._is_incomplete and not self._must_pause:
             self._wakeup.ring()
 
     async def run(self) -> None:
@@ -66,9 +65,10 @@ class ValueLoading:
         while limit.bytes_max:
             if limit.excess_bytes > 0 or limit.is_exceeded:
                 self._end_tick()  # evicts keys, or finds that there is room again
-            if limit.is_full:
+            if self._must_pause:
                 return
-            if limit.excess_bytes <= 0 and not next(self._slices, False):
+            may_load = limit.excess_bytes <= 0 or limit.may_load_excess
+            if may_load and not next(self._slices, False):
                 break
             # Drop the deletions of expired keys that loading has recorded, because no command will
             # apply them.
@@ -79,6 +79,11 @@ class ValueLoading:
     @property
     def _is_incomplete(self) -> bool:
         return self._slices is not None or self._keyspace.state.has_uncached_keys
+
+    @property
+    def _must_pause(self) -> bool:
+        limit = self._keyspace.memory_limit
+        return limit.is_full and not limit.may_load_excess
 
     def _end_tick(self) -> None:
         """Runs an empty tick, whose end evicts keys."""

@@ -487,3 +487,36 @@ async def test_keys_deleted_before_the_limit_displace_none_after_a_swap(
         server.ask(client, "SWAPDB 0 1", "SELECT 0")
         await trio.sleep(2)
         assert server.ask(client, "DBSIZE") == b":100\r\n"
+
+
+@pytest.mark.parametrize("is_pipelined", [False, True])
+async def test_keys_on_disk_count_although_a_client_refills_all_room(
+    autojump_clock: object, is_pipelined: bool
+) -> None:
+    async with serving(files=on_disk(400), maxmemory_bytes=LIMIT) as server:
+        client, database = server.connect(), server.node.keyspace.databases[0]
+        await trio.sleep(2)
+        for number in range(300):
+            commands = [request("DEL", max(key for key, _ in database.cached()))]
+            commands += [request("SET", f"new:{number:03}", VALUE + "x" * 10)]
+            for chunk in [b"".join(commands)] if is_pipelined else commands:
+                server.ask(client, chunk)
+            await trio.sleep(0.05)
+            assert database.cache_bytes < LIMIT * 1.1
+        assert 165 < int(server.ask(client, "DBSIZE")[1:]) < 175
+
+
+@pytest.mark.parametrize("kilobytes", [1, 20, 50])
+async def test_loading_rests_while_no_room_is_freed(
+    autojump_clock: object, kilobytes: int
+) -> None:
+    async with serving() as server:
+        client, counters = server.connect(), server.node.keyspace.counters
+        for number in range(600 // kilobytes):
+            server.ask(client, f"SET key:{number} {VALUE * kilobytes}")
+        server.ask(client, f"CONFIG SET maxmemory {LIMIT}")
+        server.ask(client, request("DEL", *[f"key:{n}" for n in range(300 // kilobytes)]))
+        await trio.sleep(5)
+        dropped = counters.evicted_keys
+        await trio.sleep(5)
+        assert counters.evicted_keys == dropped
