@@ -348,21 +348,14 @@ class Replicas:
     # --- consistency levels ---
 
     def level_of(self, session: Session, is_write: bool) -> str:
-        """Returns the consistency level of a request.
-
-        A read after WATCH needs a quorum. At ONE, its value could be older than the watched
-        version, or be undone later. EXEC would succeed in both cases. Writes such as EVAL and
-        GETEX return values too, so only an EXEC that writes stays at ONE.
-        """
+        """Returns the level of a request. An EXEC that writes keeps its level after WATCH."""
         level = session.consistency or self.default_level
         if is_write:
             if session.queue is not None:
                 return level
         elif session.is_readonly and not session.consistency:
             level = "ONE"
-        if session.watch_requests and level in ONE and not _has_failed_watch(session):
-            return "QUORUM"
-        return level
+        return level_after_watch(session, level) if session.watch_requests else level
 
     def use(self, session: Session, partition: Partition, level: str, is_write: bool) -> None:
         """Holds the session's replies of this tick until the consistency level is satisfied.
@@ -470,6 +463,17 @@ def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
     return keyspace.undivided.count + sum(
         [max(log.counts.keys, log.may_have_keys) for log in logs]
     )
+
+
+def level_after_watch(session: Session, level: str) -> str:
+    """Returns QUORUM instead of ONE while a session watches keys.
+
+    At ONE, a value could be older than the watched version, or be undone later. EXEC would succeed
+    in both cases. This includes the values that writes such as EVAL and GETEX return.
+    """
+    if session.watch_requests and level in ONE and not _has_failed_watch(session):
+        return "QUORUM"
+    return level
 
 
 def _has_failed_watch(session: Session) -> bool:

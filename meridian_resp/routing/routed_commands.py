@@ -35,7 +35,7 @@ from meridian_resp.routing.forward_execution import (
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
 from meridian_resp.routing.messages import USERS_PROTOCOL, ForwardedRequest, Kind
-from meridian_resp.routing.replicas import ONE
+from meridian_resp.routing.replicas import ONE, level_after_watch
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import (
     Later,
@@ -365,7 +365,7 @@ class RoutedCommands:
         partition = self._served[slot_of(key)]
         if partition is None:
             raise CommandError(NOT_READY)
-        level = level or self._replicas.default_level
+        level = level_after_watch(session, level or self._replicas.default_level)
         self._replicas.use(session, partition, level, is_write=False)
 
     def restart_arguments(

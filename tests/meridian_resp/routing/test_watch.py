@@ -186,3 +186,16 @@ async def test_the_transaction_of_a_check_and_set_keeps_its_level(
     assert await client.ask("CONSISTENCY ONE", f"WATCH {A}") == "OK"
     servers.held |= {(1, 2), (1, 3)}
     assert await client.ask(*INCREMENT) == [1]
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["leader", "other node"])
+async def test_a_timeout_after_watch_does_not_report_an_uncommitted_deletion(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    client = servers.connect(number)
+    assert await client.ask(f"RPUSH {A} job", "CONSISTENCY ONE", f"WATCH {A}") == "OK"
+    servers.held |= {(1, 2), (1, 3)}
+    writer = servers.connect(1)
+    writer.send(f"DEL {A}")
+    assert await writer.take() == []
+    assert str(await client.ask(f"BLPOP {A} 0.1")).startswith("NOQUORUM")
