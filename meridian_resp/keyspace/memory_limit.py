@@ -10,7 +10,7 @@ values then exceed the limit by more than 1/16, the excess is kept only on disk.
 goes to disk while evictions are delayed, but commands are not refused.
 
 Keys that are only on disk count once they are loaded. Clients may refill freed room before that.
-So after there was room, loading continues up to 1/32 above the limit while commands are refused.
+Loading then continues up to 1/32 above the limit.
 
 Deleted keys do not count. They leave the cache as soon as their tombstones are in storage.
 """
@@ -72,7 +72,7 @@ class MemoryLimit:
         self._at = 0
         #: The cached keys without expiry alone exceed the limit, so searching them is useless.
         self._is_cache_searched = False
-        #: There was room since the values last exceeded `_margin_bytes`. Without this condition,
+        #: Set when there is room, cleared when the excess is above `_margin_bytes`. Without it,
         #: an idle server would load and drop large values forever.
         self._had_room = False
 

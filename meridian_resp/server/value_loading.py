@@ -43,7 +43,7 @@ class ValueLoading:
             self._wakeup.ring()
 
     def resume(self) -> None:
-        """Continues loading if keys are missing and there is room. Must be called periodically."""
+        """Continues loading if missing keys may be loaded. Must be called periodically."""
         if self._keyspace.memory_limit.bytes_max and self._is_incomplete and not self._must_pause:
             self._wakeup.ring()
 
@@ -55,7 +55,7 @@ class ValueLoading:
                 await self.load()
 
     async def load(self) -> None:
-        """Loads values until all are cached and within the limit, or until there is no room."""
+        """Loads values until all are cached and within the limit, or until it must pause."""
         keyspace, limit = self._keyspace, self._keyspace.memory_limit
         if self._slices is None or self._must_restart:
             self._must_restart = keyspace.state.has_uncached_keys = False
