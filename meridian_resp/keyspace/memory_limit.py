@@ -126,8 +126,8 @@ class MemoryLimit:
             self._bytes_before = self._used_bytes  # or this tick would evict the whole excess
         self._state.has_memory_limit = bytes_max > 0
         self._is_cache_searched = self.is_searching = False
-        is_fixed = policy is EvictionPolicy.NOEVICTION
-        self.is_exceeded = bytes_max > 0 and is_fixed and self.excess_bytes > 0
+        must_refuse = policy is EvictionPolicy.NOEVICTION
+        self.is_exceeded = bytes_max > 0 and must_refuse and self.excess_bytes > 0
 
     def look_for_room(self) -> None:
         """Clears `is_exceeded` if earlier commands of this tick have freed enough memory."""

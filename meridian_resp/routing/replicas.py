@@ -355,6 +355,7 @@ class Replicas:
                 return level
         elif session.is_readonly and not session.consistency:
             level = "ONE"
+        # The check saves a call for most requests.
         return level_after_watch(session, level) if session.watch_requests else level
 
     def use(self, session: Session, partition: Partition, level: str, is_write: bool) -> None:
@@ -466,7 +467,7 @@ def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
 
 
 def level_after_watch(session: Session, level: str) -> str:
-    """Returns QUORUM instead of ONE while a session watches keys.
+    """Returns QUORUM instead of ONE after a WATCH, unless that WATCH has failed.
 
     At ONE, a value could be older than the watched version, or be undone later. EXEC would succeed
     in both cases. This includes the values that writes such as EVAL and GETEX return.
@@ -479,7 +480,7 @@ def level_after_watch(session: Session, level: str) -> str:
 def _has_failed_watch(session: Session) -> bool:
     """Returns whether the newest WATCH has failed. EXEC then fails too.
 
-    Clients send no UNWATCH in that case, so the connection may keep its watches for long.
+    Clients send no UNWATCH in that case, so the connection may keep its watches for a long time.
     """
     newest = next(reversed(session.watch_requests.values()))
     return bool(newest.is_settled and newest.versions is None)

@@ -577,8 +577,8 @@ def _must_run_here(context: Context) -> bool:
 def _may_be_cached(command: _Command, context: Context) -> bool:
     """Returns whether a command is a read for a client-side cache, which needs the leader."""
     session = context.script_client or context.session
-    is_own = not isinstance(session, ProxySession)
-    return is_own and not command.is_write and context.server.tracking.needs_leader(session)
+    is_client = not isinstance(session, ProxySession)
+    return is_client and not command.is_write and context.server.tracking.needs_leader(session)
 
 
 def _watched_versions(session: Session) -> dict[bytes, int] | None:

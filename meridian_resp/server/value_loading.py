@@ -43,7 +43,7 @@ class ValueLoading:
             self._wakeup.ring()
 
     def resume(self) -> None:
-        """Continues loading if missing keys may be loaded. Must be called periodically."""
+        """Continues loading unless it is complete or must pause. Must be called periodically."""
         if self._keyspace.memory_limit.bytes_max and self._is_incomplete and not self._must_pause:
             self._wakeup.ring()
 

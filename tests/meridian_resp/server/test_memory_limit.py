@@ -507,7 +507,7 @@ async def test_keys_on_disk_count_although_a_client_refills_all_room(
 
 
 @pytest.mark.parametrize("kilobytes", [1, 20, 50])
-async def test_loading_rests_while_no_room_is_freed(
+async def test_loading_pauses_while_no_room_is_freed(
     autojump_clock: object, kilobytes: int
 ) -> None:
     async with serving() as server:
