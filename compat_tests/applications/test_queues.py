@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from compat_tests.both import wait_until
 from compat_tests.raw_client import DEADLINE_S
 
 pytestmark = pytest.mark.filterwarnings("ignore")  # warnings of the applications
@@ -162,11 +163,11 @@ def test_rq(client: Any) -> None:
     assert bad in queue.failed_job_registry
 
 
-async def _taskiq(url: str) -> Any:
+async def _taskiq(url: str, broker_name: str, is_listening: Callable[[], bool]) -> Any:
     taskiq_redis = pytest.importorskip("taskiq_redis")
     receiver = pytest.importorskip("taskiq.receiver")
     results = taskiq_redis.RedisAsyncResultBackend(url)
-    broker = taskiq_redis.RedisStreamBroker(url).with_result_backend(results)
+    broker = getattr(taskiq_redis, broker_name)(url).with_result_backend(results)
 
     @broker.task(task_name="add")
     async def add(a: int, b: int) -> int:
@@ -174,15 +175,26 @@ async def _taskiq(url: str) -> Any:
 
     await broker.startup()
     try:
+        message = asyncio.ensure_future(anext(broker.listen()))
+        await asyncio.to_thread(wait_until, is_listening, DEADLINE_S, "a listening worker")
         task = await add.kiq(2, 3)
-        await receiver.Receiver(broker).callback(await anext(broker.listen()))
+        await receiver.Receiver(broker).callback(await message)
         return (await task.wait_result(timeout=DEADLINE_S)).return_value
     finally:
         await broker.shutdown()
 
 
+def test_taskiq_with_a_list(url: str) -> None:
+    assert asyncio.run(_taskiq(url, "ListQueueBroker", lambda: True)) == 5
+
+
+def test_taskiq_with_pubsub(client: Any, url: str) -> None:
+    job = _taskiq(url, "PubSubBroker", lambda: bool(client.pubsub_channels("taskiq")))
+    assert asyncio.run(job) == 5
+
+
 def test_taskiq_with_a_consumer_group(client: Any, url: str) -> None:
-    assert asyncio.run(_taskiq(url)) == 5
+    assert asyncio.run(_taskiq(url, "RedisStreamBroker", lambda: True)) == 5
     (group,) = client.xinfo_groups("taskiq")
     assert (group["entries-read"], group["pending"]) == (1, 0)
 

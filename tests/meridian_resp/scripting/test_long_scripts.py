@@ -130,6 +130,15 @@ def test_a_script_that_takes_all_memory_ends(script: str, monkeypatch: pytest.Mo
     assert server.ask(client, request("EVAL", "return ('x'):rep(3)", "0")) == b"$3\r\nxxx\r\n"
 
 
+def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
+    server = BusyServer()
+    reply, others = server.evaluate(HUNGRY["tables"], "GET a")
+    assert reply.startswith(b"-ERR The script exceeds the memory limit of scripts")
+    assert others == BUSY
+    assert server.ask(server.other, request("EVAL", "return 1", "0")) == b":1\r\n"
+
+
 def test_a_script_that_has_written_is_not_killed() -> None:
     server = BusyServer(after_write=True)
     script = "redis.call('set', 'a', 1) for i = 1, 1e6 do end return redis.call('get', 'a')"
