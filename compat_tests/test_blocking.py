@@ -391,3 +391,17 @@ def test_the_slow_log_gets_a_blocked_command_when_it_is_served(both: Both) -> No
     finally:
         both.do("CONFIG", "SET", "slowlog-log-slower-than", "10000")
         both.do("SLOWLOG", "RESET")
+
+
+def test_the_slow_log_has_the_ids_that_a_blocked_reader_sent(both: Both) -> None:
+    reader = both.another()
+    both.do("CONFIG", "SET", "slowlog-log-slower-than", "0")
+    try:
+        block(reader, "XREAD", "BLOCK", 0, "STREAMS", "k", "$")
+        both.do("XADD", "k", "1-1", "field", "value")
+        reader.reply()
+        for log in both.values("SLOWLOG", "GET", "-1"):
+            assert [entry[3][-1] for entry in log if entry[3][0] == b"XREAD"] == [b"$"]
+    finally:
+        both.do("CONFIG", "SET", "slowlog-log-slower-than", "10000")
+        both.do("SLOWLOG", "RESET")

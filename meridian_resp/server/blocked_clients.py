@@ -40,11 +40,13 @@ _STALE_DEADLINES_MAX: Final = 1000
 class BlockedCommand:
     """A command that waits for keys, with its consistency level.
 
-    It runs again here with `arguments`, and at another leader with `restart_arguments`.
+    It runs again here with `arguments`, and at another leader with `restart_arguments`. SLOWLOG
+    shows `given_arguments`, which still have the `$` of XREAD.
     """
 
     session: Session
     runnable: Runnable
+    given_arguments: list[bytes]
     arguments: list[bytes]
     restart_arguments: list[bytes]
     level: str

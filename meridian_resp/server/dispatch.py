@@ -315,7 +315,7 @@ class Dispatcher:
         assert not isinstance(outcome, (Slices, Later)), f"{runnable.name} blocks and is long"
         took_s = time.perf_counter() - started
         runnable.usec += took_s * 1e6
-        self.accounting.report_slow(session, runnable.spec.flags, command.arguments, took_s)
+        self.accounting.report_slow(session, runnable.spec.flags, command.given_arguments, took_s)
         if (command.level or self._conditions.default_level) == "LINEARIZABLE":
             self.must_sync.add(session)
         self._long_commands.end(session, outcome)
@@ -554,7 +554,7 @@ class Dispatcher:
             self.new_readers.append(session)
         level = session.consistency
         self.blocked.add(
-            BlockedCommand(session, runnable, arguments, restart, level, database, wait)
+            BlockedCommand(session, runnable, given, arguments, restart, level, database, wait)
         )
 
     def _account_at_end(
