@@ -1,6 +1,7 @@
 """The commands that frameworks of Ruby, PHP and Java send, in the order of a typical job.
 
-The frameworks themselves do not run here. Each command must succeed with the reply of Redis.
+Each command must succeed with the reply of Redis. The frameworks themselves do not run here.
+test_ruby_and_php.py runs Debian's Sidekiq and Laravel, which lack the commands of later versions.
 """
 
 from __future__ import annotations

@@ -25,6 +25,7 @@ from compat_tests.applications import (
     test_node,
     test_queues,
     test_rate_limiters,
+    test_ruby_and_php,
     test_search,
 )
 from compat_tests.both import wait_until
@@ -55,6 +56,9 @@ JOBS: list[Callable[..., None]] = [
     test_locks.test_pottery,
     test_locks.test_python_redis_lock,
     test_locks.test_redlock_py,
+    partial(test_ruby_and_php.test_sidekiq, namespace="{app}"),
+    partial(test_ruby_and_php.test_laravel, library="phpredis"),
+    partial(test_ruby_and_php.test_laravel, library="predis"),
     test_node.test_applications,
 ]
 
