@@ -336,6 +336,16 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Lua 5.1 matches repetitions recursively, so a huge pattern would overflow the stack.",
     ),
     KnownDifference(
+        "script-varargs",
+        "a Lua function that uses `...` and has three or more other parameters",
+        "runs it as it is written",
+        "runs its body in an inner function: parameters count towards the limit of 60 upvalues, "
+        "and `error(message, 2)` names no line. A zero byte outside of strings and comments is "
+        "an error, except at the end of the code",
+        "Lua 5.1 writes beyond its stack if a call leaves out such parameters. Redis has patched "
+        "its own copy of Lua.",
+    ),
+    KnownDifference(
         "repeated-elements",
         "SRANDMEMBER, HRANDFIELD, ZRANDMEMBER with a negative count; SORT with GET",
         "return a reply of any size",

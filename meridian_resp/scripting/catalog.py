@@ -24,6 +24,8 @@ Sources = Mapping[str, bytes]
 
 TOO_LARGE: Final = f"ERR The code of all libraries exceeds the limit of {CODE_BYTES_MAX >> 20} MB"
 _LOAD_TIMEOUT_S: Final = 0.5
+#: Added to the timeout, which includes the search of varargs.lua: about 0.5 s per MB.
+_COMPILE_S_PER_BYTE: Final = 2e-6
 _NAME: Final = re.compile(r"[A-Za-z0-9_]+")
 
 
@@ -68,7 +70,10 @@ class Catalog:
         """Compiles code from a client, with a time limit. Its local variables are reset."""
         _check_size(new)
         self._keep_only(present)
-        compiled = {code: self._compile(code, _LOAD_TIMEOUT_S) for code in new.values()}
+        compiled = {
+            code: self._compile(code, _LOAD_TIMEOUT_S + _COMPILE_S_PER_BYTE * len(code))
+            for code in new.values()
+        }
         self._by_code.update(compiled)
         self._sources = None
 

@@ -167,6 +167,7 @@ class Interpreter:
             self._functions(),
             self._libraries(contents),
             self._lua.execute(_SOURCES["registration.lua"], name=_CHUNK_NAME),
+            self._lua.execute(_SOURCES["varargs.lua"], name=_CHUNK_NAME),
             self._null,
             contents,
             REDIS_VERSION.encode(),

@@ -9,12 +9,13 @@
 -- A script that must stop could catch that error, too. So from then on every line of it raises the
 -- error again (`on_hook`).
 
-local host, libraries, registration, null, contents, version, version_number = ...
+-- `loadstring` is that of varargs.lua.
+local host, libraries, registration, loadstring, null, contents, version, version_number = ...
 
 local error, getfenv, getmetatable, next, pairs = error, getfenv, getmetatable, next, pairs
 local rawequal, rawget, rawset, select, setfenv = rawequal, rawget, rawset, select, setfenv
 local setmetatable, tonumber, tostring, type, unpack = setmetatable, tonumber, tostring, type, unpack
-local pcall, xpcall, loadstring, collectgarbage = pcall, xpcall, loadstring, collectgarbage
+local pcall, xpcall, collectgarbage = pcall, xpcall, collectgarbage
 local byte, format, gsub, match, sub = string.byte, string.format, string.gsub, string.match, string.sub
 local find, gmatch = string.find, string.gmatch
 local concat, ceil, floor = table.concat, math.ceil, math.floor

@@ -122,3 +122,67 @@ def test_the_error_of_a_returned_call_names_its_line(script: str) -> None:
 def test_texts_and_other_tail_calls_keep_their_meaning(script: str) -> None:
     server = SimulatedServer().open()
     assert server.ask(server.connect(), request("EVAL", script, 0)) == b":2\r\n"
+
+
+@pytest.mark.parametrize("count", [2, 3, 4, 50])
+@pytest.mark.parametrize("body", ["return ...", "return arg", "p0 = p0 .. 1 return ..."])
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_missing_arguments_do_not_overflow_the_stack(
+    count: int, body: str, is_loaded: bool
+) -> None:
+    names = ", ".join(f"p{number}" for number in range(count))
+    script = f"""
+        local function f({names}, ...) {body} end
+        local function nested(depth) (depth == 0 and f or nested)(depth - 1) end
+        for depth = 1, 200 do coroutine.wrap(nested)(depth) end
+        collectgarbage()
+        return 1"""
+    server = SimulatedServer().open()
+    words = ("return loadstring(ARGV[1])()", 0, script) if is_loaded else (script, 0)
+    assert server.ask(server.connect(), request("EVAL", *words)) == b":1\r\n"
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        ("function(a, b, c, ...) return a .. c .. select('#', ...) .. ... end", b"1334"),
+        ("function(a, b, c, ...) return tostring(arg) .. ... end", b"nil4"),
+        ("function(a, b, c, ...) return arg.n .. arg[1] end", b"34"),
+        ("function(a, b, c, d, e, f, g, ...) return tostring(g) .. #{...} end", b"nil0"),
+        ("function(a, b, c, ...) local unpack, arg = 7, 8 return unpack .. ... end", b"74"),
+        ("function(a, --[=[ ) ]] ]=] b, -- end\r c, ... --\n) return ... .. '' end", b"4"),
+        ('function(a, b, c, ...) return \'end\\\\\' .. "\\"end" .. [[ end]] .. ... end', b"end4"),
+        (
+            "function(a, b, c, ...) for _ = 1, 2 do if a then a = a .. ... end end return a end",
+            b"144",
+        ),
+        (
+            "function(a, b, c, ...) return (function(d, e, f, ...) return ... end)(0, ...) end",
+            b"6",
+        ),
+        ("function(a, b, c, ...)\nlocal d = ...\nerror('here') end", b"user_script:3: here"),
+    ],
+)
+def test_a_function_with_many_parameters_and_varargs(function: str, expected: bytes) -> None:
+    server = SimulatedServer().open()
+    script = f"return select(2, pcall({function}, 1, 2, 3, '4', nil, '6')) -- end"
+    reply = server.ask(server.connect(), request("EVAL", script, 0))
+    assert reply.startswith(b"$")
+    assert reply.endswith(expected + b"\r\n")
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("return (function(a, b, c, d, .\0\0) return .\0\0 end)()", b"unexpected zero byte"),
+        (
+            "return (function(a, b, c, d, ...) a = 1\0end return ... end)()",
+            b"unexpected zero byte",
+        ),
+        ("return #'\0' + #[[\0]] -- \0 ...", b":2\r\n"),
+        ("return 1\0", b":1\r\n"),
+    ],
+)
+def test_a_zero_byte_cannot_hide_varargs(script: str, expected: bytes) -> None:
+    server = SimulatedServer().open()
+    assert expected in server.ask(server.connect(), request("EVAL", script, 0))
