@@ -353,7 +353,7 @@ class Scripts:
                 # The limit may have been reached by the reply of a write, or after the last line.
                 text += ". Its writes are not undone."
             if failure.place is not None:
-                text += f" script: {script.name}, on {failure.place.decode()}."
+                text += f" script: {script.name}, on {shown(failure.place)}."
             raise CommandError(text, is_counted=failure.is_counted) from None
         finally:
             self.running = None

@@ -30,6 +30,7 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         (f"return {FAILING}", b"-MINE"),
         (f"error({FAILING})", b"-MINE"),
         ("error({err = setmetatable({}, {__tostring = redis.call})})", b"-ERR unknown error"),
+        ("loadstring('error(1)', '@\\255')()", b"-ERR \xff:1: 1 script: "),
         ("return cjson.encode({redis.call('set', 'a', 1)})", b'[{"ok":"OK"}]'),
         ("return cmsgpack.pack(redis.call('set', 'a', 1))", b"\x81\xa2ok\xa2OK"),
     ],
