@@ -763,7 +763,8 @@ local function run(f, protocol, keys, arguments)
     return encoded({err = 'ERR ' .. tostring(value)}), false
   end
   value = copied(value) -- without its metatable, whose errors nothing would catch here
-  local text = type(value.err) == 'table' and 'ERR unknown error' or value.err
+  local has_text = type(value.err) == 'string' or type(value.err) == 'number'
+  local text = has_text and value.err or 'ERR unknown error'
   local has_place = type(value.source) == 'string' and type(value.line) == 'number'
   local place = has_place and value.source .. ':' .. value.line or nil
   return encoded({err = tostring(text)}), value.ignore_error_stats_update == true, place

@@ -31,6 +31,8 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         (f"error({FAILING})", b"-MINE"),
         ("error({err = setmetatable({}, {__tostring = redis.call})})", b"-ERR unknown error"),
         ("loadstring('error(1)', '@\\255')()", b"-ERR \xff:1: 1 script: "),
+        ("error({})", b"-ERR unknown error script: "),
+        ("error({err = true})", b"-ERR unknown error script: "),
         ("return cjson.encode({redis.call('set', 'a', 1)})", b'[{"ok":"OK"}]'),
         ("return cmsgpack.pack(redis.call('set', 'a', 1))", b"\x81\xa2ok\xa2OK"),
     ],
