@@ -164,7 +164,7 @@ local function too_short()
 end
 
 local function unpack_data(text, data, position)
-  position = position == nil and 1 or tonumber(position) or 0
+  position = position == nil and 1 or floor(tonumber(position) or 0)
   if position < 1 then
     error("bad argument #3 to 'unpack' (offset must be 1 or greater)", 0)
   end

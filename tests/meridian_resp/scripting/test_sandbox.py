@@ -33,6 +33,8 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("loadstring('error(1)', '@\\255')()", b"-ERR \xff:1: 1 script: "),
         ("error({})", b"-ERR unknown error script: "),
         ("error({err = true})", b"-ERR unknown error script: "),
+        ("return {struct.unpack('BB', 'abcd', 1.5)}", b":97\r\n:98\r\n:3\r\n"),
+        ("return {struct.unpack('B', 'abcd', 4.5)}", b":100\r\n:5\r\n"),
         ("return cjson.encode({redis.call('set', 'a', 1)})", b'[{"ok":"OK"}]'),
         ("return cmsgpack.pack(redis.call('set', 'a', 1))", b"\x81\xa2ok\xa2OK"),
     ],
