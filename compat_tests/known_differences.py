@@ -336,6 +336,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Lua 5.1 matches repetitions recursively, so a huge pattern would overflow the stack.",
     ),
     KnownDifference(
+        "script-similar-strings",
+        "a script with thousands of long strings of one length that differ in only a few bytes",
+        "takes linear time",
+        "can take quadratic time, such as seconds for LRANGE of 10,000 elements of 600 bytes. "
+        "SCRIPT KILL cannot interrupt the conversion of one reply",
+        "Lua 5.1 hashes at most 32 bytes of a string. Redis has patched its own copy of Lua.",
+    ),
+    KnownDifference(
         "script-varargs",
         "a Lua function that uses `...` and has three or more other parameters",
         "runs it as it is written",
