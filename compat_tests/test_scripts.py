@@ -300,6 +300,9 @@ return {bit.bnot(0), bit.band(12, 10, 8), bit.bor(1, 2, 4), bit.bxor(5, 3, -1)}
 return {bit.lshift(1, 31), bit.lshift(3, 33), bit.rshift(-1, 28), bit.arshift(-256, 4)}
 return {bit.rol(0x12345678, 12), bit.ror(0x12345678, 12), bit.ror(1, 0), bit.bswap(0x12345678)}
 return {bit.tohex(255), bit.tohex(-1, 4), bit.tohex(0xabcdef, -8), bit.tohex(1, 0), bit.tohex(1)}
+return {bit.bor(0/0, 1), bit.tobit(1/0), bit.bnot(-1/0), bit.lshift(1, 0/0), bit.tohex(1/0)}
+return {bit.tobit(2^52 + 6), bit.tobit(-2^52 - 3), bit.band(1798531200123456789, 0xffff)}
+local h = 2166136261 for i = 1, 99 do h = bit.tobit(bit.bxor(h, i) * 16777619) end return h
 bit.band()
 bit.band(1, 'x')
 """

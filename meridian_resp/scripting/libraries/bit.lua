@@ -1,7 +1,7 @@
 -- `bit`: operations on 32-bit integers, like BitOp in redis-server.
 
 local error, select, tonumber, type = error, select, tonumber, type
-local floor, format, sub = math.floor, string.format, string.sub
+local abs, floor, frexp, format, sub = math.abs, math.floor, math.frexp, string.format, string.sub
 
 -- Adding it to a number rounds the number to an integer.
 local ROUNDING = 6755399441055744
@@ -28,7 +28,14 @@ local function unsigned(value, place, name)
     local given = value == nil and 'no value' or type(value)
     error(format("bad argument #%d to '%s' (number expected, got %s)", place, name, given), 3)
   end
-  return (number + ROUNDING - ROUNDING) % RANGE
+  -- BitOp takes the lowest 32 bits of the sum's mantissa. Beyond 2^51 these are not the bits of the
+  -- number, but scripts that compute hashes must get the same values as in Redis.
+  local sum = number + ROUNDING
+  if sum >= 2^52 and sum < 2^53 then
+    return sum % RANGE
+  end
+  local fraction = frexp(abs(sum))
+  return fraction < 1 and fraction * 2^53 % RANGE or 0 -- infinity and NaN give 0
 end
 
 local function signed(number)
