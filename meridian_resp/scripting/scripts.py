@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Maximum number of scripts cached by EVAL. The oldest one is removed, as in Redis 7.4.
+#: Maximum number of scripts cached by EVAL. The least recently used is removed, as in Redis 7.4.
 EVALUATED_MAX: Final = 500
 #: Interval for serving other clients while a long script runs.
 SERVING_PAUSE_S: Final = 0.001
@@ -173,7 +173,7 @@ class Scripts:
         self._keep_alive = keep_alive
         #: Scripts by SHA-1 digest in lower case.
         self._scripts: dict[str, Script] = {}
-        #: Digests of scripts that were only added by EVAL, oldest first.
+        #: Digests of scripts that were only added by EVAL, least recently used first.
         self._evaluated: dict[str, None] = {}
         #: Compiled scripts by their text, and by their digest.
         self._named: tuple[dict[bytes, Script], dict[bytes, Script]] = ({}, {})
@@ -268,7 +268,10 @@ class Scripts:
                 if len(self._evaluated) > EVALUATED_MAX:
                     oldest = next(iter(self._evaluated))
                     del self._evaluated[oldest], self._scripts[oldest]
-                    self._forget_names()
+                # The next use of each script then comes here, and updates the order.
+                self._forget_names()
+        if script.name in self._evaluated:
+            self._evaluated[script.name] = self._evaluated.pop(script.name)
         self._compile(script)
         # Cache only lower-case digests, because the many mixed-case spellings of a digest could
         # fill the memory.
