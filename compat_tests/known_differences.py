@@ -329,6 +329,17 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Lua 5.1 has no read-only tables, so these are empty proxies that all scripts share.",
     ),
     KnownDifference(
+        "script-libraries",
+        "cjson, cmsgpack, struct and math.random in a script",
+        "numbers that overflow an integer of C wrap around or become its minimum; with `!`, "
+        "struct pads an integer of 3, 5, 6 or 7 bytes irregularly; cjson.decode accepts `0x1p4`",
+        "math.random keeps limits beyond 32 bits; cjson.encode gives an object if any key is that "
+        "large; struct gives other values beyond 64 bits, and pads to a multiple of the size; "
+        "`0x1p4` is refused. An error that `pcall` catches may lack its line. A table with keys "
+        "of 32 bytes or more can be encoded in another order",
+        "The libraries are written in Lua. Most of these results of Redis are undefined in C.",
+    ),
+    KnownDifference(
         "script-patterns",
         "string.find, match, gmatch and gsub in a script",
         "accept any pattern",

@@ -268,6 +268,7 @@ local x = cmsgpack.unpack(string.char(0xda))
 local x = cmsgpack.unpack(string.char(0xa5) .. 'ab')
 local x = cmsgpack.unpack(string.char(0xc1))
 local x = cmsgpack.unpack_one('ab', 9)
+return {cmsgpack.unpack_limit(cmsgpack.pack(7, 8, 9), 2, 1.5)}
 local x = cmsgpack.unpack_limit('ab', -1)
 local x = cmsgpack.unpack({})
 return struct.pack('>bBhHiIlLT', -1, 255, -2, 65535, -3, 2^32 - 1, -4, 5, 6)

@@ -51,11 +51,12 @@ local function number_text(settings, value)
   return format(settings.number_format, value)
 end
 
--- The greatest index of an array; 0 for an empty table, nil for one with other keys.
+-- The greatest index of an array; 0 for an empty table, nil for one with other keys. As in
+-- Redis, a key beyond 31 bits, such as a time in milliseconds, is no index.
 local function array_length(settings, t)
   local greatest, count = 0, 0
   for key in next, t do
-    if type(key) ~= 'number' or key < 1 or key ~= floor(key) then
+    if type(key) ~= 'number' or key < 1 or key >= 2^31 or key ~= floor(key) then
       return nil
     end
     greatest = key > greatest and key or greatest

@@ -251,7 +251,9 @@ local function unpack_limit(text, limit, offset)
   limit, offset = tonumber(limit), tonumber(offset or 0)
   if not limit or not offset then
     error("bad argument #2 to 'unpack_limit' (number expected, got no value)", 0)
-  elseif offset < 0 or limit < 0 then
+  end
+  limit, offset = floor(limit), floor(offset)
+  if offset < 0 or limit < 0 then
     error(format(
       'Invalid request to unpack with offset of %d and limit of %d.', offset, #text
     ), 0)
