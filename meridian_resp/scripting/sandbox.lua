@@ -231,17 +231,28 @@ function globals.pcall(...)
   return pcall_results(pcall(...))
 end
 
-local function xpcall_results(is_good, ...)
-  if not is_good and (stop_error or (...) == NO_MEMORY) then
-    caught((...)) -- Lua calls no handler when it gets no more memory
+-- Lua also passes an error of the handler to the handler, about this often.
+local HANDLER_CALLS_MAX = 200
+
+-- The handler runs after the stack is unwound. Lua would call it at the place of the error. There
+-- the hook may be off, or a match may have used much of the C stack, once for each nested handler.
+local function xpcall_results(handler, is_good, ...)
+  if is_good then
+    return true, ...
   end
-  return is_good, ...
+  local e = caught((...))
+  for _ = 1, HANDLER_CALLS_MAX do
+    is_good, e = pcall(handler, e)
+    if is_good then
+      return false, e
+    end
+    e = caught(e)
+  end
+  return false, 'error in error handling'
 end
 
 function globals.xpcall(f, handler)
-  return xpcall_results(xpcall(f, function(e)
-    return handler(caught(e))
-  end))
+  return xpcall_results(handler, pcall(f))
 end
 
 local function copied(content)

@@ -193,3 +193,12 @@ def test_a_function_with_many_parameters_and_varargs(function: str, expected: by
 def test_a_zero_byte_cannot_hide_varargs(script: str, expected: bytes) -> None:
     server = SimulatedServer().open()
     assert expected in server.ask(server.connect(), request("EVAL", script, 0))
+
+
+def test_error_handlers_do_not_nest_deep_matches() -> None:
+    script = """
+        local text, malformed = ('a'):rep(9999), ('a?'):rep(9999) .. '%'
+        local function fail() text:find(malformed) end
+        return select(2, xpcall(fail, fail))"""
+    server = SimulatedServer().open()
+    assert b"error in error handling" in server.ask(server.connect(), request("EVAL", script, 0))
