@@ -4,6 +4,13 @@ If Lua runs out of memory while Python calls it, Lua's `longjmp` skips Python's 
 Python must never call Lua without sufficient free memory: `_require_room` checks this first, and
 ends the script if necessary. For the same reason, slots of the Lua registry are allocated in
 advance for the objects that Lua passes to Python.
+
+Two more rules protect the memory of the process:
+
+* No Python object may become garbage in Lua. Its finalizer fails at Lua's limit of nested calls,
+  and that error could skip Python's stack frames too. So all errors share one exception.
+* No Lua object may outlive the call that passed it to Python. Lupa releases it through the calling
+  coroutine, which may be freed by then. So no traceback may refer to the arguments of a call.
 """
 
 from __future__ import annotations
@@ -156,6 +163,7 @@ class Interpreter:
         )
         self._collect_at = _COLLECT_BYTES
         self._calls = 0
+        self._raised = Raised(b"")
         #: Python passes no values to Lua above this memory use.
         self._memory_until = MEMORY_BYTES_MAX
         places = [self._lua.table() for _ in range(_FREE_PLACES)]
@@ -176,6 +184,7 @@ class Interpreter:
         )
         #: The Lua values of the most frequent replies.
         self._short_replies = {OK: ok, b"$-1\r\n": False, b":0\r\n": 0, b":1\r\n": 1}
+        self._lua.gccollect()  # Python objects that only the setup has needed
 
     def _functions(self) -> object:
         """Returns the Python functions for the sandbox."""
@@ -188,6 +197,7 @@ class Interpreter:
                 b"log": self._log,
                 b"may_call": self._may_call,
                 b"out_of_memory": OUT_OF_MEMORY,
+                b"raised": self._raised,
                 b"require_stack_room": self._require_stack_room,
                 b"seed": lambda: self._seed,
                 b"set_protocol": self._host.set_protocol,
@@ -289,6 +299,7 @@ class Interpreter:
         # one is not caught in Lua, and Lua keeps the others until it collects garbage.
         with suppress(Raised, self._lupa.LuaError):
             self._lua.execute(b"local call = ... call()", self._call, name=_CHUNK_NAME)
+        self._raised.__traceback__ = None
         self._lua.gccollect()
         vars(self).clear()
 
@@ -314,7 +325,7 @@ class Interpreter:
         lua = self._lua
         if lua.get_memory_used() + size > self._memory_until:
             self._lift_limit()
-            raise Raised(OUT_OF_MEMORY, is_final=True)
+            raise self._shared(Raised(OUT_OF_MEMORY, is_final=True))
 
     def _require_stack_room(self) -> None:
         """Ends the script unless the stack of any coroutine can double. One stack may be nearly
@@ -326,7 +337,7 @@ class Interpreter:
         """Ends the script unless Lua may pass strings with `size` bytes in total to Python."""
         if size > self._memory_until:
             self._lift_limit()
-            raise Raised(OUT_OF_MEMORY, is_final=True)
+            raise self._shared(Raised(OUT_OF_MEMORY, is_final=True))
 
     def _lift_limit(self) -> None:
         """Removes the memory limit, so that the error can reach the sandbox, which ends the
@@ -339,37 +350,41 @@ class Interpreter:
 
     def _call(self, *given: Any) -> object:
         """`redis.call`."""
-        if self._lua.get_memory_used() > self._memory_until:
-            self._require_room()
-        for one in given:
-            if one.__class__ is not bytes:
-                arguments = self._arguments(given)
-                break
-        else:
-            arguments = [*given] or self._arguments(given)
-        self._calls += 1
-        if not self._calls % _CALLS_PER_CHECK:
-            # The hook that counts Lua instructions rarely fires in a script that spends its time
-            # in slow commands, so check here too.
-            reason = self._host.interrupt()
-            if reason is not None:
-                raise Raised(reason, is_final=True)
-        reply = self._host.call(arguments)
-        if len(reply) <= len(OK) and reply in self._short_replies:
-            return self._short_replies[reply]
-        first = reply[0]
-        if len(reply) > _LONG_BYTES:
-            available = self._memory_until - self._lua.get_memory_used()
-            self._require_room(estimate_memory(reply, available))
-        if first == _BULK:
-            return reply[reply.index(_LINE_FEED) + 1 : -2]
-        if first == _INTEGER:
-            return int(reply[1:-2])
-        if first == _MINUS:
-            if is_refused_in_script(reply):
-                raise Raised(OUT_OF_MEMORY, is_final=True)
-            raise Raised(reply[1:-2])
-        return value_of(reply, self._lua.table_from)
+        try:
+            if self._lua.get_memory_used() > self._memory_until:
+                self._require_room()
+            for one in given:
+                if one.__class__ is not bytes:
+                    arguments = self._arguments(given)
+                    break
+            else:
+                arguments = [*given] or self._arguments(given)
+            self._calls += 1
+            if not self._calls % _CALLS_PER_CHECK:
+                # The hook that counts Lua instructions rarely fires in a script that spends its
+                # time in slow commands, so check here too.
+                reason = self._host.interrupt()
+                if reason is not None:
+                    raise Raised(reason, is_final=True)
+            reply = self._host.call(arguments)
+            if len(reply) <= len(OK) and reply in self._short_replies:
+                return self._short_replies[reply]
+            first = reply[0]
+            if len(reply) > _LONG_BYTES:
+                available = self._memory_until - self._lua.get_memory_used()
+                self._require_room(estimate_memory(reply, available))
+            if first == _BULK:
+                return reply[reply.index(_LINE_FEED) + 1 : -2]
+            if first == _INTEGER:
+                return int(reply[1:-2])
+            if first == _MINUS:
+                if is_refused_in_script(reply):
+                    raise Raised(OUT_OF_MEMORY, is_final=True)
+                raise Raised(reply[1:-2])
+            return value_of(reply, self._lua.table_from)
+        except BaseException as failure:
+            given, one = (), None  # the new traceback refers to this frame
+            raise self._shared(failure) from None
 
     def _arguments(self, given: tuple[Any, ...]) -> list[bytes]:
         """Converts the arguments to bytes."""
@@ -382,11 +397,15 @@ class Interpreter:
 
     def _may_call(self, *given: Any) -> bool:
         """`redis.acl_check_cmd`."""
-        self._require_room()
-        answer = self._host.may_call(self._arguments(given))
-        if answer is None:
-            raise Raised(UNKNOWN_TO_ACL)
-        return answer
+        try:
+            self._require_room()
+            answer = self._host.may_call(self._arguments(given))
+            if answer is None:
+                raise Raised(UNKNOWN_TO_ACL)
+            return answer
+        except BaseException as failure:
+            given = ()  # the new traceback refers to this frame
+            raise self._shared(failure) from None
 
     def _interrupt(self) -> bytes | None:
         reason = self._host.interrupt()
@@ -395,11 +414,16 @@ class Interpreter:
             self._lift_limit()
         return reason
 
+    def _shared(self, failure: BaseException) -> Raised:
+        """Moves an error into the one exception that Lua gets."""
+        self._raised.text, self._raised.is_final = self._error_text(failure)
+        return self._raised.with_traceback(None)
+
     def _error_text(self, failure: BaseException) -> tuple[bytes, bool]:
         """Returns the text of an exception of Python, and whether it ends the script.
 
-        Empties the exception, because Lua keeps it until the next collection and does not count
-        its memory. The traceback refers to the arguments of the call.
+        Empties the exception, because Lua keeps it and does not count its memory. The traceback
+        refers to the arguments of the call.
         """
         if not isinstance(failure, (Raised, MemoryError)):
             logger.error("Internal error in a function for scripts", exc_info=failure)

@@ -22,8 +22,9 @@ local concat, ceil, floor = table.concat, math.ceil, math.floor
 local getinfo, sethook = debug.getinfo, debug.sethook
 local create, resume, status = coroutine.create, coroutine.resume, coroutine.status
 
+-- `host.raised` only keeps the exception of interpreter.py from being collected.
 for name, f in next, host do
-  host[name] = type(f) == 'string' and f or python.as_function(f)
+  host[name] = (type(f) == 'string' or name == 'raised') and f or python.as_function(f)
 end
 
 local real_globals = getfenv(0)

@@ -202,3 +202,40 @@ def test_error_handlers_do_not_nest_deep_matches() -> None:
         return select(2, xpcall(fail, fail))"""
     server = SimulatedServer().open()
     assert b"error in error handling" in server.ask(server.connect(), request("EVAL", script, 0))
+
+
+@pytest.mark.parametrize("function", ["redis.call", "redis.acl_check_cmd"])
+def test_an_argument_does_not_outlive_its_coroutine(function: str) -> None:
+    """The strings overwrite the memory of the coroutine."""
+    script = f"""
+        for round = 1, 50 do
+          coroutine.wrap(function() pcall({function}, 'get', {{}}) end)()
+          collectgarbage()
+          local texts = {{}}
+          for size = 130, 230 do texts[size] = ('x'):rep(size) end
+          redis.pcall('nonsense')
+        end
+        return 1"""
+    server = SimulatedServer().open()
+    assert server.ask(server.connect(), request("EVAL", script, 0)) == b":1\r\n"
+
+
+@pytest.mark.parametrize("function", ["redis.call", "redis.acl_check_cmd"])
+def test_garbage_is_collected_at_the_limit_of_nested_calls(
+    function: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Lua cannot call a finalizer there. Its error would skip the stack frames of Python."""
+    script = f"""
+        for i = 1, 500 do redis.call('xadd', 's', '*', 'a', i) end
+        local function nest(depth)
+          if depth > 0 then return pcall(nest, depth - 1) end
+          for i = 1, 20 do redis.call('xrange', 's', '-', '+') end
+        end
+        for depth = 194, 200 do
+          for i = 1, 20 do pcall({function}, 'nonsense') end
+          nest(depth)
+        end
+        return redis.call('ping')"""
+    server = SimulatedServer().open()
+    assert server.ask(server.connect(), request("EVAL", script, 0)) == b"+PONG\r\n"
+    assert "ERROR" not in caplog.text
