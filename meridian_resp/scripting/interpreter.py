@@ -409,6 +409,8 @@ class Interpreter:
 
     def _interrupt(self) -> bytes | None:
         reason = self._host.interrupt()
+        if reason is None and self.is_exhausted:
+            reason = OUT_OF_MEMORY  # the sandbox has not got that error, and the limit is lifted
         if reason is not None:
             self._stop_reason = reason
             self._lift_limit()

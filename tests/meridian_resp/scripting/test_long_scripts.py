@@ -114,6 +114,21 @@ def test_a_script_is_killed_within_a_thousand_slow_operations(work: str) -> None
     assert reply.startswith(KILLED)
 
 
+@pytest.mark.parametrize("depth", [194, 195, 196])
+def test_a_script_is_killed_at_the_limit_of_nested_calls(depth: int) -> None:
+    """Lua cannot call the hook there, and raises an error that the script can catch."""
+    script = f"""
+        local function spin() for i = 1, 3000 do end end
+        local function nest(depth)
+          if depth > 0 then return pcall(nest, depth - 1) end
+          for i = 1, 1000 do pcall(spin) end
+        end
+        nest({depth})
+        return 1"""
+    reply, _ = BusyServer().evaluate(script, *["PING"] * 20, "SCRIPT KILL")
+    assert reply.startswith(KILLED)
+
+
 def test_a_script_that_is_killed_while_its_result_is_encoded_gets_the_reason() -> None:
     reply, _ = BusyServer().evaluate("return {('x'):rep(7000):byte(1, -1)}", "SCRIPT KILL")
     assert reply == KILLED + b"\r\n"
@@ -128,6 +143,27 @@ def test_a_script_that_takes_all_memory_ends(script: str, monkeypatch: pytest.Mo
     reply = server.ask(client, request("EVAL", script, "0"))
     assert reply.startswith(b"-ERR The script exceeds the memory limit of scripts")
     assert server.ask(client, request("EVAL", "return ('x'):rep(3)", "0")) == b"$3\r\nxxx\r\n"
+
+
+@pytest.mark.parametrize("frames", range(3, 7))
+def test_a_stack_overflow_cannot_hide_the_memory_limit(
+    frames: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
+    script = f"""
+        local depth_max, kept, text = 0, {{}}, ('x'):rep(2^20)
+        local function measure(depth) depth_max = depth measure(depth + 1) end
+        local function nest(depth, f) if depth > 0 then nest(depth - 1, f) else f() end end
+        local thread = coroutine.create(function() redis.sha1hex('') end)
+        for i = 1, 40 do kept[i] = text .. i end
+        pcall(measure, 1)
+        pcall(measure, 1)
+        pcall(nest, depth_max - {frames}, function() coroutine.resume(thread) end)
+        for i = 41, 120 do kept[i] = text .. i end
+        return 1"""
+    server = SimulatedServer().open()
+    reply = server.ask(server.connect(), request("EVAL", script, "0"))
+    assert reply.startswith(b"-ERR The script exceeds the memory limit of scripts")
 
 
 def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
