@@ -228,7 +228,13 @@ class Interpreter:
     def compile(self, source: bytes) -> object:
         """Compiles a script to a function. Raises CompileError."""
         self._make_room(2 * len(source))
-        result = self._compile(without_tail_calls(source))
+        try:
+            result = self._compile(without_tail_calls(source))
+        except self._lupa.LuaMemoryError:
+            result, self.is_exhausted = None, True
+        self.check_kept_memory()
+        if self.is_exhausted:
+            raise CompileError("not enough memory")
         if result.__class__ is tuple:
             raise CompileError(result[1].decode("utf-8", "surrogateescape"))
         return result
@@ -304,7 +310,7 @@ class Interpreter:
         vars(self).clear()
 
     def check_kept_memory(self) -> None:
-        """Sets `is_exhausted` if the variables of libraries keep more than the memory limit."""
+        """Sets `is_exhausted` if compiled code and variables of libraries exceed the limit."""
         if self._lua.get_memory_used() > MEMORY_BYTES_MAX:
             self._lua.gccollect()
             self.is_exhausted |= self._lua.get_memory_used() > MEMORY_BYTES_MAX
@@ -314,7 +320,9 @@ class Interpreter:
         lua = self._lua
         if lua.get_memory_used() > self._collect_at:
             lua.gccollect()
-            self._collect_at = max(_COLLECT_BYTES, 2 * lua.get_memory_used())
+            # Garbage must not fill the reserve.
+            doubled = min(2 * lua.get_memory_used(), MEMORY_BYTES_MAX)
+            self._collect_at = max(_COLLECT_BYTES, doubled)
         limit = MEMORY_BYTES_MAX + (4 * size if size > _LONG_BYTES else 0)
         if limit != self._memory_until:
             lua.set_max_memory(limit + _RESERVE_BYTES)

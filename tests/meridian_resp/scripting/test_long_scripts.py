@@ -166,6 +166,34 @@ def test_a_stack_overflow_cannot_hide_the_memory_limit(
     assert reply.startswith(b"-ERR The script exceeds the memory limit of scripts")
 
 
+@pytest.mark.parametrize("start", ["", "local function f(a, b, c, ...) return ... end"])
+def test_compiled_scripts_cannot_take_all_memory(
+    start: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(interpreter, "_RESERVE_BYTES", 1 << 20)
+    server = SimulatedServer().open()
+    client = server.connect()
+    scripts = [f"{start} return #'{'x' * size}'" for size in range(30_000, 30_200)]
+    replies = [server.ask(client, request("SCRIPT", "LOAD", script)) for script in scripts]
+    (refusal,) = (reply for reply in replies if reply.startswith(b"-"))
+    assert b"not enough memory" in refusal
+    assert server.ask(client, request("EVALSHA", replies[0].split()[1], "0")) == b":30000\r\n"
+
+
+def test_garbage_leaves_room_for_the_next_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 8 << 20)
+    monkeypatch.setattr(interpreter, "_RESERVE_BYTES", 1 << 20)
+    monkeypatch.setattr(interpreter, "_COLLECT_BYTES", 5 << 20)
+    server = SimulatedServer().open()
+    client = server.connect()
+    for size in range(30_000, 30_200):
+        server.ask(client, request("SCRIPT", "LOAD", f"return '{'x' * size}'"))
+    for size in range(30_000, 30_200):
+        reply = server.ask(client, request("EVAL", "return #ARGV[1]", "0", "y" * size))
+        assert reply == b":%d\r\n" % size
+
+
 def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
     server = BusyServer()
