@@ -373,6 +373,9 @@ end
 -- suspended one always has room for this many.
 local FREE_SLOTS = 16
 
+-- It also ends the process if it gets no memory for these messages of `resume`, so they are kept.
+host.kept_messages = {'C stack overflow', 'error in error handling'}
+
 local function checked_resume(thread, ...)
   if select('#', ...) > FREE_SLOTS or status(thread) ~= 'suspended' then
     host.require_stack_room()

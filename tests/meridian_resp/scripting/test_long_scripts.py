@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import gc
 from collections.abc import Callable
+from importlib import import_module
 
 import pytest
 import trio
@@ -192,6 +193,37 @@ def test_garbage_leaves_room_for_the_next_arguments(monkeypatch: pytest.MonkeyPa
     for size in range(30_000, 30_200):
         reply = server.ask(client, request("EVAL", "return #ARGV[1]", "0", "y" * size))
         assert reply == b":%d\r\n" % size
+
+
+@pytest.mark.parametrize("depth", [196, 197, 198])
+def test_a_coroutine_overflows_the_stack_without_free_memory(
+    depth: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(interpreter, "_RESERVE_BYTES", 4 << 20)
+    runtime = import_module("lupa.lua51").LuaRuntime(
+        register_eval=False, register_builtins=False, max_memory=5 << 20
+    )
+    script = f"""
+        local kept, text = {{unpack({{}}, 1, 100)}}, ('x'):rep(2^20)
+        local inner = coroutine.create(function() end)
+        local function grow(depth) if depth > 0 then grow(depth - 1) end end
+        local outer = coroutine.wrap(function()
+          grow(60)
+          for i = 1, 100 do
+            local free = {runtime.get_max_memory(total=True)} - collectgarbage('count') * 1024
+            if free < 40 then break end
+            kept[i] = text:sub(1, math.min(free - 26, 500000 - i))
+          end
+          coroutine.resume(inner)
+        end)
+        local function nest(depth) if depth > 0 then pcall(nest, depth - 1) else outer() end end
+        collectgarbage()
+        nest({depth})"""
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, request("EVAL", script, "0"))
+    assert server.ask(client, "PING") == b"+PONG\r\n"
 
 
 def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
