@@ -50,6 +50,8 @@ _PASSED_DIRECTLY_MAX: Final = 50
 #: Slots of the Lua registry that are allocated in advance. Each argument of a call to Python may
 #: need one, and Lua passes at most 8000 arguments.
 _FREE_PLACES: Final = 8200
+#: Each compiled function takes one of these slots. After this many they are allocated again.
+_TAKEN_PLACES_MAX: Final = 150
 #: Stack space for several copies of 8000 arguments.
 _ARGUMENTS_BYTES: Final = 1 << 20
 #: Arguments and replies up to this size always fit into the reserve, and need no memory check.
@@ -166,8 +168,8 @@ class Interpreter:
         self._raised = Raised(b"")
         #: Python passes no values to Lua above this memory use.
         self._memory_until = MEMORY_BYTES_MAX
-        places = [self._lua.table() for _ in range(_FREE_PLACES)]
-        del places
+        self._taken_places = 0
+        self._allocate_places()
         self._null = self._lua.eval(b"newproxy()")
         contents = self._lua.table()
         self._compile, self._load_library, self._run_with, self._run, ok = self._lua.execute(
@@ -237,6 +239,7 @@ class Interpreter:
             raise CompileError("not enough memory")
         if result.__class__ is tuple:
             raise CompileError(result[1].decode("utf-8", "surrogateescape"))
+        self._take_places(1)
         return result
 
     def load_library(self, source: bytes) -> list[Registered]:
@@ -258,7 +261,7 @@ class Interpreter:
                 raise CompileError(message.decode("utf-8", "surrogateescape"))
             self.is_exhausted |= message == OUT_OF_MEMORY
             raise Failure(message.removeprefix(b"-").removesuffix(b"\r\n"))
-        return [
+        functions = [
             Registered(
                 one[b"function_name"].decode(),
                 one[b"callback"],
@@ -267,6 +270,8 @@ class Interpreter:
             )
             for one in result.values()
         ]
+        self._take_places(len(functions))
+        return functions
 
     def run(self, function: object, protocol: int, key_count: int, words: list[bytes]) -> bytes:
         """Runs a script with keys and arguments; returns the encoded reply. Raises Failure."""
@@ -314,6 +319,16 @@ class Interpreter:
         if self._lua.get_memory_used() > MEMORY_BYTES_MAX:
             self._lua.gccollect()
             self.is_exhausted |= self._lua.get_memory_used() > MEMORY_BYTES_MAX
+
+    def _take_places(self, count: int) -> None:
+        self._taken_places += count
+        if self._taken_places >= _TAKEN_PLACES_MAX:
+            self._taken_places = 0
+            self._allocate_places()
+
+    def _allocate_places(self) -> None:
+        places = [self._lua.globals() for _ in range(_FREE_PLACES)]
+        del places
 
     def _make_room(self, size: int) -> None:
         """Ensures that there is enough memory for values that Python passes to Lua."""

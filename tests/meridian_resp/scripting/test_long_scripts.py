@@ -195,15 +195,51 @@ def test_garbage_leaves_room_for_the_next_arguments(monkeypatch: pytest.MonkeyPa
         assert reply == b":%d\r\n" % size
 
 
+def limit_memory(monkeypatch: pytest.MonkeyPatch, usable_bytes: int, reserve_bytes: int) -> int:
+    """Returns the memory use at which Lua's allocator fails."""
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", usable_bytes)
+    monkeypatch.setattr(interpreter, "_RESERVE_BYTES", reserve_bytes)
+    runtime = import_module("lupa.lua51").LuaRuntime(
+        register_eval=False, register_builtins=False, max_memory=usable_bytes + reserve_bytes
+    )
+    return int(runtime.get_max_memory(total=True))
+
+
+def test_cached_scripts_leave_room_for_tables_as_arguments(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each of both needs a slot in Lua's registry, which cannot grow here."""
+    script = f"""
+        local kept, text, tables = {{unpack({{}}, 1, 100)}}, ('x'):rep(2^20), {{}}
+        for i = 1, 7000 do tables[i] = kept end
+        for i = 1, 3 do kept[-i] = text .. i end
+        local function grow(...) return select('#', ...) end
+        local function call(...)
+          pcall(function(...) grow(grow(...), ...) end, ...)
+          for i = 1, 100 do
+            local free = {limit_memory(monkeypatch, 8 << 20, 2 << 20)}
+              - collectgarbage('count') * 1024
+            if free < 150000 then break end
+            kept[i] = text:sub(1, math.min(free - 140000, 500000 - i))
+          end
+          redis.call(...)
+        end
+        collectgarbage()
+        call(unpack(tables))"""
+    server = SimulatedServer().open()
+    client = server.connect()
+    loads = [request("SCRIPT", "LOAD", f"return {number}") for number in range(10_000)]
+    for start in range(0, len(loads), 50):
+        server.ask(client, b"".join(loads[start : start + 50]))
+    reply = server.ask(client, request("EVAL", script, "0"))
+    assert reply.startswith(b"-ERR The script exceeds the memory limit of scripts")
+
+
 @pytest.mark.parametrize("depth", [196, 197, 198])
 def test_a_coroutine_overflows_the_stack_without_free_memory(
     depth: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 1 << 20)
-    monkeypatch.setattr(interpreter, "_RESERVE_BYTES", 4 << 20)
-    runtime = import_module("lupa.lua51").LuaRuntime(
-        register_eval=False, register_builtins=False, max_memory=5 << 20
-    )
+    limit = limit_memory(monkeypatch, 1 << 20, 4 << 20)
     script = f"""
         local kept, text = {{unpack({{}}, 1, 100)}}, ('x'):rep(2^20)
         local inner = coroutine.create(function() end)
@@ -211,7 +247,7 @@ def test_a_coroutine_overflows_the_stack_without_free_memory(
         local outer = coroutine.wrap(function()
           grow(60)
           for i = 1, 100 do
-            local free = {runtime.get_max_memory(total=True)} - collectgarbage('count') * 1024
+            local free = {limit} - collectgarbage('count') * 1024
             if free < 40 then break end
             kept[i] = text:sub(1, math.min(free - 26, 500000 - i))
           end
