@@ -359,8 +359,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "a Lua function that uses `...` and has three or more other parameters",
         "runs it as it is written",
         "runs its body in an inner function: parameters count towards the limit of 60 upvalues, "
-        "and `error(message, 2)` names no line. A zero byte outside of strings and comments is "
-        "an error, except at the end of the code",
+        "`...` holds fewer than 8,000 values, and `error(message, 2)` names no line. A zero byte "
+        "outside of strings and comments is an error, except at the end of the code",
         "Lua 5.1 writes beyond its stack if a call leaves out such parameters. Redis has patched "
         "its own copy of Lua.",
     ),
