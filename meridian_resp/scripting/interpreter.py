@@ -317,8 +317,15 @@ class Interpreter:
     def check_kept_memory(self) -> None:
         """Sets `is_exhausted` if compiled code and variables of libraries exceed the limit."""
         if self._lua.get_memory_used() > MEMORY_BYTES_MAX:
-            self._lua.gccollect()
+            self._collect()
             self.is_exhausted |= self._lua.get_memory_used() > MEMORY_BYTES_MAX
+
+    def _collect(self) -> None:
+        """Lua may allocate a smaller table of strings, and ends the process if that fails."""
+        limit = self._lua.get_max_memory(total=True)
+        self._lua.set_max_memory(0)
+        self._lua.gccollect()
+        self._lua.set_max_memory(limit, total=True)
 
     def _take_places(self, count: int) -> None:
         self._taken_places += count
@@ -334,7 +341,7 @@ class Interpreter:
         """Ensures that there is enough memory for values that Python passes to Lua."""
         lua = self._lua
         if lua.get_memory_used() > self._collect_at:
-            lua.gccollect()
+            self._collect()
             # Garbage must not fill the reserve.
             doubled = min(2 * lua.get_memory_used(), MEMORY_BYTES_MAX)
             self._collect_at = max(_COLLECT_BYTES, doubled)

@@ -262,6 +262,29 @@ def test_a_coroutine_overflows_the_stack_without_free_memory(
     assert server.ask(client, "PING") == b"+PONG\r\n"
 
 
+def test_a_library_keeps_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next collection halves Lua's table of strings, and allocates the new one first."""
+    limit = limit_memory(monkeypatch, 4 << 20, 4 << 20)
+    code = f"""#!lua name=a
+        local kept, text = {{}}, ('x'):rep(2^20)
+        redis.register_function('count', function() return #kept end)
+        redis.register_function('fill', function()
+          for i = 1, 2^16 do kept[i] = tostring(i) end
+          kept = {{unpack({{}}, 1, 100)}}
+          collectgarbage()
+          for i = 1, 100 do
+            local free = {limit} - collectgarbage('count') * 1024
+            if free < 3000 then return 1 end
+            kept[i] = text:sub(1, math.min(free - 2000, 500000 - i))
+          end
+        end)"""
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, request("FUNCTION", "LOAD", code))
+    assert server.ask(client, "FCALL fill 0") == b":1\r\n"
+    assert server.ask(client, "FCALL count 0") == b":0\r\n"
+
+
 def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
     server = BusyServer()
