@@ -41,8 +41,9 @@ scripts = logging.getLogger("meridian.scripts")
 
 #: Maximum memory of a script, including garbage.
 MEMORY_BYTES_MAX: Final = 256 << 20
-#: Reserved for values that Python passes to Lua, and for the growth of Lua's string table.
-_RESERVE_BYTES: Final = 64 << 20
+#: Reserved for values that Python passes to Lua. One of them may be string number 2**22 + 1, for
+#: which Lua allocates a new string table of 64 MB.
+_RESERVE_BYTES: Final = 72 << 20
 #: If Lua uses more memory than this between two scripts, garbage is collected.
 _COLLECT_BYTES: Final = 32 << 20
 #: With more keys and arguments than this, they are passed as tables, since Lua's stack is limited.
@@ -347,7 +348,9 @@ class Interpreter:
             self._collect_at = max(_COLLECT_BYTES, doubled)
         limit = MEMORY_BYTES_MAX + (4 * size if size > _LONG_BYTES else 0)
         if limit != self._memory_until:
-            lua.set_max_memory(limit + _RESERVE_BYTES)
+            # A short string takes 36 bytes, so the table can double again from 288 MB on.
+            doublings = (limit // (MEMORY_BYTES_MAX * 9 // 8)).bit_length()
+            lua.set_max_memory(limit + (_RESERVE_BYTES << doublings))
             self._memory_until = limit
 
     def _require_room(self, size: int = 0) -> None:

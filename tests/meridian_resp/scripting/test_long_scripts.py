@@ -285,6 +285,32 @@ def test_a_library_keeps_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     assert server.ask(client, "FCALL count 0") == b":0\r\n"
 
 
+@pytest.mark.parametrize(("count", "argument_bytes"), [(1 << 18, 0), (1 << 19, 4 << 20)])
+def test_a_reply_doubles_the_table_of_strings_at_the_memory_limit(
+    count: int, argument_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All sizes are a sixteenth of the real ones. A long argument raises the limit."""
+    for name in ("MEMORY_BYTES_MAX", "_RESERVE_BYTES"):
+        monkeypatch.setattr(interpreter, name, getattr(interpreter, name) // 16)
+    limit = interpreter.MEMORY_BYTES_MAX + 4 * argument_bytes
+    script = f"""
+        local strings, kept, text = {{}}, {{unpack({{}}, 1, 100)}}, ('x'):rep(2^18)
+        for i = 1, {count} - 5000 do
+          strings[i] = string.char(i % 256, math.floor(i / 256) % 256, math.floor(i / 65536))
+        end
+        collectgarbage()
+        for i = 1, 100 do
+          local free = {limit} - collectgarbage('count') * 1024
+          if free < 3000 then return #redis.call('lrange', 'list', 0, -1) end
+          kept[i] = text:sub(1, math.min(free - 2000, 2^18 - i))
+        end"""
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, request("RPUSH", "list", *range(1000, 7000)))
+    assert server.ask(client, request("EVAL", script, 0, "x" * argument_bytes)) == b":6000\r\n"
+    assert server.ask(client, request("EVAL", "return 1", 0)) == b":1\r\n"
+
+
 def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
     server = BusyServer()
