@@ -272,6 +272,9 @@ class Interpreter:
             for one in result.values()
         ]
         self._take_places(len(functions))
+        self.check_kept_memory()  # long code has raised the limit
+        if self.is_exhausted:
+            raise Failure(OUT_OF_MEMORY)
         return functions
 
     def run(self, function: object, protocol: int, key_count: int, words: list[bytes]) -> bytes:

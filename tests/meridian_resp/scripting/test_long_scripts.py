@@ -311,6 +311,17 @@ def test_a_reply_doubles_the_table_of_strings_at_the_memory_limit(
     assert server.ask(client, request("EVAL", "return 1", 0)) == b":1\r\n"
 
 
+def test_long_code_does_not_let_a_library_keep_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 8 << 20)
+    code = f"""#!lua name=a
+        local kept, text = {{}}, ('x'):rep(1e5) -- {"x" * 500_000}
+        for i = 1, 85 do kept[i] = text .. i end
+        redis.register_function('f', function() return #kept end)"""
+    server = SimulatedServer().open()
+    reply = server.ask(server.connect(), request("FUNCTION", "LOAD", code))
+    assert b"exceeds the memory limit" in reply
+
+
 def test_others_get_busy_while_a_script_takes_all_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 32 << 20)
     server = BusyServer()
