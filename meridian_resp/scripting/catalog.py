@@ -62,7 +62,13 @@ class Catalog:
     def functions_in(self, code: bytes) -> list[Function]:
         """Returns the functions of a library that was accepted before."""
         if code not in self._by_code:
-            compiled = self._compile(code, None)
+            try:
+                compiled = self._compile(code, None)
+            except CommandError as failure:
+                raise CommandError(
+                    f"ERR The stored library '{library_name(code)}' does not load. Use FUNCTION "
+                    f"LOAD REPLACE or FUNCTION DELETE. {str(failure).removeprefix('ERR ')}"
+                ) from None
             self._by_code[code] = compiled
         return self._by_code[code]
 

@@ -14,6 +14,7 @@ from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import INDEXES_PROTOCOL
 from cluster.requests import Answer, AwaitShared, Done, Request, RequestRefused
 from meridian_resp.routing.slot_data import SlotData
+from meridian_resp.scripting import interpreter
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
 from tests.harness.joined_servers import JoinedServers, joined
@@ -58,6 +59,25 @@ def test_a_change_that_cannot_be_logged_is_undone() -> None:
     files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
     assert server.ask(server.connect(), load(2), "FCALL f 0").startswith(b"-UNKNOWN")
     assert server.ask(server.connect(), "FCALL f 0") == b":1\r\n"
+
+
+def test_a_stored_library_that_no_longer_loads_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lower memory limit stands for an upgrade with stricter rules."""
+    files = CrashableFileSystem()
+    server = SimulatedServer(files=files).open()
+    large = """#!lua name=large
+        local text = 'x'
+        for i = 1, 22 do text = text .. text end
+        redis.register_function('g', function() return #text end)"""
+    server.ask(server.connect(), load(1), request("FUNCTION", "LOAD", large))
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2 << 20)
+    again = SimulatedServer(files=files.process_clone()).open()
+    client = again.connect()
+    reply = again.ask(client, "FCALL f 0")
+    assert reply.startswith(b"-ERR The stored library 'large' does not load")
+    assert b"FUNCTION DELETE" in reply
+    assert b"memory limit" in reply
+    assert again.ask(client, "FUNCTION DELETE large", "FCALL f 0") == b"+OK\r\n:1\r\n"
 
 
 def test_the_size_of_all_libraries_is_limited() -> None:
