@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import os
 import shutil
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from compat_tests.raw_client import DEADLINE_S
+from compat_tests.applications.programs import run_program
 
 ROOT = Path(__file__).resolve().parents[2]
 MODULES = ROOT / ".venv" / "node" / "node_modules"
@@ -32,17 +29,4 @@ def test_applications(url: str, failover: Callable[[], None]) -> None:
     node = shutil.which("node")
     if node is None or not all((MODULES / name).is_dir() for name in RESULTS):
         pytest.skip("the packages of compat_tests/node/package.json are not installed")
-    with subprocess.Popen(
-        [node, str(PROGRAM), url],
-        env={**os.environ, "NODE_PATH": str(MODULES)},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as process:
-        try:
-            assert process.stdout.readline() == "waiting\n"
-            failover()
-            output, _ = process.communicate("continue\n", timeout=DEADLINE_S)
-            assert json.loads(output) == RESULTS
-        finally:
-            process.kill()
+    assert run_program([node, str(PROGRAM), url], failover, NODE_PATH=str(MODULES)) == RESULTS
