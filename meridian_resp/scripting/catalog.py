@@ -24,7 +24,7 @@ Sources = Mapping[str, bytes]
 
 TOO_LARGE: Final = f"ERR The code of all libraries exceeds the limit of {CODE_BYTES_MAX >> 20} MB"
 _LOAD_TIMEOUT_S: Final = 0.5
-#: Added to the timeout, which includes the search of varargs.lua: up to about 1 s per MB.
+#: Added to the timeout. It is twice the time that varargs.lua may need to scan the code.
 _COMPILE_S_PER_BYTE: Final = 2e-6
 _NAME: Final = re.compile(r"[A-Za-z0-9_]+")
 

@@ -50,9 +50,9 @@ _COLLECT_BYTES: Final = 32 << 20
 _PASSED_DIRECTLY_MAX: Final = 50
 #: Slots of the Lua registry that are allocated in advance. Each argument of a call to Python may
 #: need one, and Lua passes at most 8000 arguments.
-_FREE_PLACES: Final = 8200
+_FREE_SLOTS: Final = 8200
 #: Each compiled function takes one of these slots. After this many they are allocated again.
-_TAKEN_PLACES_MAX: Final = 150
+_TAKEN_SLOTS_MAX: Final = 150
 #: Stack space for several copies of 8000 arguments.
 _ARGUMENTS_BYTES: Final = 1 << 20
 #: Arguments and replies up to this size always fit into the reserve, and need no memory check.
@@ -169,8 +169,8 @@ class Interpreter:
         self._raised = Raised(b"")
         #: Python passes no values to Lua above this memory use.
         self._memory_until = MEMORY_BYTES_MAX
-        self._taken_places = 0
-        self._allocate_places()
+        self._taken_slots = 0
+        self._allocate_slots()
         self._null = self._lua.eval(b"newproxy()")
         contents = self._lua.table()
         self._compile, self._load_library, self._run_with, self._run, ok = self._lua.execute(
@@ -240,7 +240,7 @@ class Interpreter:
             raise CompileError("not enough memory")
         if result.__class__ is tuple:
             raise CompileError(result[1].decode("utf-8", "surrogateescape"))
-        self._take_places(1)
+        self._take_slots(1)
         return result
 
     def load_library(self, source: bytes) -> list[Registered]:
@@ -271,7 +271,7 @@ class Interpreter:
             )
             for one in result.values()
         ]
-        self._take_places(len(functions))
+        self._take_slots(len(functions))
         self.check_kept_memory()  # long code has raised the limit
         if self.is_exhausted:
             raise Failure(OUT_OF_MEMORY)
@@ -310,8 +310,8 @@ class Interpreter:
     def close(self) -> None:
         """Breaks the reference cycles through Lua, which would keep all its memory forever."""
         self._lua.set_max_memory(0)
-        # The tracebacks of exceptions refer to the runtime. Lupa keeps the last exception until
-        # one is not caught in Lua, and Lua keeps the others until it collects garbage.
+        # The traceback of the shared exception refers to the runtime. Lupa keeps that exception
+        # until one is not caught in Lua.
         with suppress(Raised, self._lupa.LuaError):
             self._lua.execute(b"local call = ... call()", self._call, name=_CHUNK_NAME)
         self._raised.__traceback__ = None
@@ -325,21 +325,25 @@ class Interpreter:
             self.is_exhausted |= self._lua.get_memory_used() > MEMORY_BYTES_MAX
 
     def _collect(self) -> None:
-        """Lua may allocate a smaller table of strings, and ends the process if that fails."""
+        """Collects garbage without a memory limit.
+
+        Lua may allocate a smaller string table, and ends the process if that fails.
+        """
         limit = self._lua.get_max_memory(total=True)
         self._lua.set_max_memory(0)
         self._lua.gccollect()
         self._lua.set_max_memory(limit, total=True)
 
-    def _take_places(self, count: int) -> None:
-        self._taken_places += count
-        if self._taken_places >= _TAKEN_PLACES_MAX:
-            self._taken_places = 0
-            self._allocate_places()
+    def _take_slots(self, count: int) -> None:
+        self._taken_slots += count
+        if self._taken_slots >= _TAKEN_SLOTS_MAX:
+            self._taken_slots = 0
+            self._allocate_slots()
 
-    def _allocate_places(self) -> None:
-        places = [self._lua.globals() for _ in range(_FREE_PLACES)]
-        del places
+    def _allocate_slots(self) -> None:
+        """Grows the registry. Each reference takes a slot, which is free again afterwards."""
+        references = [self._lua.globals() for _ in range(_FREE_SLOTS)]
+        del references
 
     def _make_room(self, size: int) -> None:
         """Ensures that there is enough memory for values that Python passes to Lua."""
@@ -351,7 +355,8 @@ class Interpreter:
             self._collect_at = max(_COLLECT_BYTES, doubled)
         limit = MEMORY_BYTES_MAX + (4 * size if size > _LONG_BYTES else 0)
         if limit != self._memory_until:
-            # A short string takes 36 bytes, so the table can double again from 288 MB on.
+            # 2**23 strings of 36 bytes take 288 MB, which is 9/8 of the usual limit. From there
+            # on, the string table doubles with the limit.
             doublings = (limit // (MEMORY_BYTES_MAX * 9 // 8)).bit_length()
             lua.set_max_memory(limit + (_RESERVE_BYTES << doublings))
             self._memory_until = limit
@@ -361,7 +366,7 @@ class Interpreter:
         lua = self._lua
         if lua.get_memory_used() + size > self._memory_until:
             self._lift_limit()
-            raise self._shared(Raised(OUT_OF_MEMORY, is_final=True))
+            raise self._share_error(Raised(OUT_OF_MEMORY, is_final=True))
 
     def _require_stack_room(self) -> None:
         """Ends the script unless the stack of any coroutine can double. One stack may be nearly
@@ -373,7 +378,7 @@ class Interpreter:
         """Ends the script unless Lua may pass strings with `size` bytes in total to Python."""
         if size > self._memory_until:
             self._lift_limit()
-            raise self._shared(Raised(OUT_OF_MEMORY, is_final=True))
+            raise self._share_error(Raised(OUT_OF_MEMORY, is_final=True))
 
     def _lift_limit(self) -> None:
         """Removes the memory limit, so that the error can reach the sandbox, which ends the
@@ -420,7 +425,7 @@ class Interpreter:
             return value_of(reply, self._lua.table_from)
         except BaseException as failure:
             given, one = (), None  # the new traceback refers to this frame
-            raise self._shared(failure) from None
+            raise self._share_error(failure) from None
 
     def _arguments(self, given: tuple[Any, ...]) -> list[bytes]:
         """Converts the arguments to bytes."""
@@ -441,18 +446,18 @@ class Interpreter:
             return answer
         except BaseException as failure:
             given = ()  # the new traceback refers to this frame
-            raise self._shared(failure) from None
+            raise self._share_error(failure) from None
 
     def _interrupt(self) -> bytes | None:
         reason = self._host.interrupt()
         if reason is None and self.is_exhausted:
-            reason = OUT_OF_MEMORY  # the sandbox has not got that error, and the limit is lifted
+            reason = OUT_OF_MEMORY  # a stack overflow has replaced that error in the sandbox
         if reason is not None:
             self._stop_reason = reason
             self._lift_limit()
         return reason
 
-    def _shared(self, failure: BaseException) -> Raised:
+    def _share_error(self, failure: BaseException) -> Raised:
         """Moves an error into the one exception that Lua gets."""
         self._raised.text, self._raised.is_final = self._error_text(failure)
         return self._raised.with_traceback(None)

@@ -114,10 +114,10 @@ local memory_error = {err = host.out_of_memory}
 local function caught(e)
   if e == NO_MEMORY then
     stop_error = memory_error
-  elseif type(e) == 'string' and not stop_error then
-    on_hook('count') -- a stack overflow may have replaced the hook, or the error to end with
-    e = translated(e)
   else
+    if type(e) == 'string' and not stop_error then
+      on_hook('count') -- a stack overflow may have prevented the hook, or replaced its error
+    end
     e = translated(e)
   end
   if stop_error then

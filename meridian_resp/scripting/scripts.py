@@ -268,7 +268,8 @@ class Scripts:
                 if len(self._evaluated) > EVALUATED_MAX:
                     oldest = next(iter(self._evaluated))
                     del self._evaluated[oldest], self._scripts[oldest]
-                # The next use of each script then comes here, and updates the order.
+                # The next use of each script then comes here, and updates the order. Later uses do
+                # not, so the order is approximate.
                 self._forget_names()
         if script.name in self._evaluated:
             self._evaluated[script.name] = self._evaluated.pop(script.name)

@@ -208,7 +208,8 @@ def limit_memory(monkeypatch: pytest.MonkeyPatch, usable_bytes: int, reserve_byt
 def test_cached_scripts_leave_room_for_tables_as_arguments(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each of both needs a slot in Lua's registry, which cannot grow here."""
+    """Each script and each table needs a slot in Lua's registry, which cannot grow here."""
+    limit = limit_memory(monkeypatch, 8 << 20, 2 << 20)
     script = f"""
         local kept, text, tables = {{unpack({{}}, 1, 100)}}, ('x'):rep(2^20), {{}}
         for i = 1, 7000 do tables[i] = kept end
@@ -217,8 +218,7 @@ def test_cached_scripts_leave_room_for_tables_as_arguments(
         local function call(...)
           pcall(function(...) grow(grow(...), ...) end, ...)
           for i = 1, 100 do
-            local free = {limit_memory(monkeypatch, 8 << 20, 2 << 20)}
-              - collectgarbage('count') * 1024
+            local free = {limit} - collectgarbage('count') * 1024
             if free < 150000 then break end
             kept[i] = text:sub(1, math.min(free - 140000, 500000 - i))
           end
