@@ -308,8 +308,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "script-limits",
         "EVAL, EVALSHA, SCRIPT DEBUG",
         "scripts may take all memory of the machine, and are kept until SCRIPT FLUSH",
-        "a script may use 256 MB; of the scripts that only EVAL has cached, the 500 most "
-        "recently used are kept, as in Redis 7.4; there is no debugger",
+        "a script may use 256 MB; of the scripts that only EVAL has cached, 500 recently used "
+        "ones are kept, as in Redis 7.4; there is no debugger",
         "One script should not end the server, and clients that build scripts from data should "
         "not fill its memory.",
     ),
@@ -331,10 +331,11 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "script-libraries",
         "cjson, cmsgpack, struct and math.random in a script",
-        "numbers that overflow an integer of C wrap around or become its minimum; with `!`, "
+        "numbers that overflow an integer of C wrap around or become its minimum; cjson.encode "
+        "can drop keys of 2^31 or more if the table also has small indexes; with `!`, "
         "struct pads an integer of 3, 5, 6 or 7 bytes irregularly; cjson.decode accepts `0x1p4`",
-        "math.random keeps limits beyond 32 bits; cjson.encode gives an object if any key is that "
-        "large; struct gives other values beyond 64 bits, and pads to a multiple of the size; "
+        "math.random keeps limits beyond 32 bits; cjson.encode gives an object if any key is 2^31 "
+        "or more; struct gives other values beyond 64 bits, and pads to a multiple of the size; "
         "`0x1p4` is refused. An error that `pcall` catches may lack its line. A table with keys "
         "of 32 bytes or more can be encoded in another order",
         "The libraries are written in Lua. Most of these results of Redis are undefined in C.",
@@ -359,10 +360,16 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "a Lua function that uses `...` and has three or more other parameters",
         "runs it as it is written",
         "runs its body in an inner function: parameters count towards the limit of 60 upvalues, "
-        "`...` holds fewer than 8,000 values, and `error(message, 2)` names no line. A zero byte "
-        "outside of strings and comments is an error, except at the end of the code",
+        "`...` holds fewer than 8,000 values, and `error(message, 2)` names no line",
         "Lua 5.1 writes beyond its stack if a call leaves out such parameters. Redis has patched "
         "its own copy of Lua.",
+    ),
+    KnownDifference(
+        "script-zero-bytes",
+        "a zero byte in Lua code, outside of strings and comments",
+        "can read it as a dot, or as part of a number",
+        "refuses it, except as the last byte",
+        "It could hide `...` from the check for such functions.",
     ),
     KnownDifference(
         "repeated-elements",

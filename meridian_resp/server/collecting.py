@@ -94,7 +94,7 @@ def _with_tracking(statistics: ServerStatistics, tracking: Tracking) -> ServerSt
 def _with_functions(statistics: ServerStatistics, source: FunctionLibraries) -> ServerStatistics:
     try:
         libraries, functions = source.counts()
-    except CommandError:  # the node has no cluster map yet
+    except CommandError:  # no cluster map yet, or a stored library does not load
         return statistics
     size = source.catalog.memory_bytes
     return evolve(statistics, libraries=libraries, functions=functions, function_bytes=size)
