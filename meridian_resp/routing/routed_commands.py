@@ -25,7 +25,7 @@ from meridian_resp.commands.tracking import track_forwarded
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError, exec_aborted
 from meridian_resp.keyspace.jobs import NextTick, NotInMemory
-from meridian_resp.protocol.replies import error
+from meridian_resp.protocol.replies import NULL_ARRAY, error
 from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
     NOT_READY,
@@ -309,6 +309,7 @@ class RoutedCommands:
         if not is_blocking:
             return request
         self._forwarding.block(request, command.spec)
+        session.is_blocked_elsewhere = True
         return Later(partial(self._wait_unblocked, context, request), is_wait=True)
 
     async def _wait_unblocked(self, context: Context, request: Request) -> bytes:
@@ -317,11 +318,14 @@ class RoutedCommands:
         If the leader is lost or this node is stopping, the client is disconnected instead of
         getting an error. Idle workers of job queues are always in a blocking command. They
         reconnect after a lost connection, but some, such as Celery's, exit after an error reply.
+
+        The connection also ends if the end of its input has cancelled the command.
         """
-        reply = await self._forwarding.wait_reply(request)
-        if reply.startswith(_NODE_GONE):
-            context.enter(request.session)  # so that its earlier replies are still sent
-            context.server.close_session(request.session)
+        session, reply = request.session, await self._forwarding.wait_reply(request)
+        is_cancelled = session.must_finish and reply == session.encode(NULL_ARRAY)
+        if is_cancelled or reply.startswith(_NODE_GONE):
+            context.enter(session)  # so that its earlier replies are still sent
+            context.server.close_session(session)
             return b""
         return reply
 

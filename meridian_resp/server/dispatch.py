@@ -236,6 +236,7 @@ class Dispatcher:
     def end_long(self, session: Session) -> None:
         """Must be called when a session's long command has ended."""
         session.is_busy = session.is_blocked = session.must_finish = False
+        session.is_blocked_elsewhere = False
         session.loads = ()
         self._conditions.change_state(session)
 

@@ -119,7 +119,11 @@ class Turns:
         """Handles the end of the input. Replies that only wait for the log are still sent.
 
         A blocking command ends at once, so that no element is popped for a client that has left.
+        A forwarded one is cancelled, and the connection stays open for the leader's answer.
         """
+        if session.is_blocked_elsewhere:
+            self._unblock(session, None)
+            session.is_blocked, session.must_finish = False, True
         if session.must_finish:
             self._output.update_interest(session)  # epoll reports EOF again after the command
         elif session.replies.has_pending:

@@ -160,6 +160,7 @@ class Session:
         "input_failure",
         "is_authenticated",
         "is_blocked",
+        "is_blocked_elsewhere",
         "is_busy",
         "is_closing",
         "is_direct",
@@ -312,6 +313,8 @@ class Session:
         #: The current command waits for elements of a key or for replicas, so it is dropped if
         #: the client disconnects.
         self.is_blocked = False
+        #: The blocking command was forwarded, so its leader may have popped an element already.
+        self.is_blocked_elsewhere = False
         #: The current command takes several ticks, and must finish even if the input ends.
         self.must_finish = False
         #: The reply of the current command is suppressed (CLIENT REPLY).

@@ -314,7 +314,22 @@ async def test_a_half_closed_client_gets_the_replies_before_its_blocking_command
     servers.held.clear()
     await trio.sleep(0.5)
     assert await servers.ask(1, f"LLEN {A}") == 0
-    assert client.socket.take() == b"$3\r\njob\r\n*-1\r\n"
+    assert client.socket.take() == b"$3\r\njob\r\n"
+    assert client.socket.is_closed
+
+
+@pytest.mark.parametrize("number", [1, 4])
+async def test_a_half_closed_client_gets_an_element_that_needs_no_wait(
+    servers: JoinedServers, number: int, autojump_clock: Clock
+) -> None:
+    """As in `echo BLPOP jobs 0 | nc -N`."""
+    await servers.ask(1, f"RPUSH {A} first second")
+    servers.latency = lambda: 0.01
+    client = servers.connect(number)
+    client.send(f"BLPOP {A} 0", f"BLPOP {A} 0")
+    client.socket.end()
+    await trio.sleep(1)
+    assert await client.take() == [[A, "first"], [A, "second"]]
     assert client.socket.is_closed
 
 
