@@ -333,6 +333,18 @@ async def test_a_half_closed_client_gets_an_element_that_needs_no_wait(
     assert client.socket.is_closed
 
 
+@pytest.mark.parametrize("number", [1, 4])
+async def test_nothing_is_popped_for_a_client_that_the_same_pipeline_has_killed(
+    servers: JoinedServers, number: int, autojump_clock: Clock
+) -> None:
+    worker = servers.connect(number)
+    identifier = await worker.ask("CLIENT ID")
+    worker.send(f"BLPOP {A} 0")
+    await worker.take()
+    commands = f"CLIENT KILL ID {identifier}", f"RPUSH {A} job", f"LLEN {A}"
+    assert await servers.ask(number, *commands) == 1
+
+
 async def test_the_leader_sends_keepalives_during_a_long_transaction(
     servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
