@@ -166,6 +166,18 @@ def test_client_types(both: Both) -> None:
     both.do("CLIENT", "KILL", "TYPE", "pubsub")
 
 
+@pytest.mark.parametrize("kind", ["", "s"])
+def test_a_killed_subscriber_is_not_counted(both: Both, kind: str) -> None:
+    both.another().do(f"{kind}subscribe", "a")
+    both.pipeline(
+        ["MULTI"],
+        ["CLIENT", "KILL", "TYPE", "pubsub"],
+        [f"{kind}publish", "a", "text"],
+        ["PUBSUB", "SHARDNUMSUB" if kind else "NUMSUB", "a"],
+        ["EXEC"],
+    )
+
+
 def test_slow_subscribers_are_closed(both: Both) -> None:
     """`client-output-buffer-limit pubsub` applies. Other subscribers get all messages."""
     both.do("CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0")

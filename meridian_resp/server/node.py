@@ -527,6 +527,7 @@ class Node:
         else:
             # Do not wait for its output: the client may be killed because it does not read.
             self.output.close_later(session, "closed by another client's command")
+            self.pubsub.forget(session)
             if self.serving is not None:  # the leader must learn of it before the next push
                 self.serving.forwarding.end_wait(session)
 
