@@ -35,6 +35,7 @@ from meridian_resp.session.outcomes import (
     Later,
     NotYet,
     Outcome,
+    Restarted,
     RunAgain,
     Slices,
     WaitForKeys,
@@ -435,11 +436,23 @@ class Dispatcher:
             if Flag.NO_MULTI in spec.flags:
                 return self._refuse(session, runnable, errors.NOT_IN_MULTI)
             return self._queue(session, runnable, given, arguments)
-        if self._conditions.must_pause(session, runnable):
+        if self._conditions.must_pause(session, runnable) and not (
+            isinstance(given, Restarted) and self._blocks_elsewhere(session, spec, arguments)
+        ):
             raise MustWait
         if level:
             return self._at_level(session, runnable, arguments, level)
         return self.call(session, runnable, arguments)
+
+    def _blocks_elsewhere(
+        self, session: Session, spec: CommandSpec, arguments: list[bytes]
+    ) -> bool:
+        """Returns whether a blocking command will be forwarded.
+
+        If it was blocked before a pause, it must follow its leader at once to keep its deadline.
+        """
+        router = self._router if Flag.BLOCKING in spec.flags else None
+        return router is not None and router.is_elsewhere(session, spec, arguments)
 
     def _queue(
         self, session: Session, runnable: Runnable, given: list[bytes], arguments: list[bytes]

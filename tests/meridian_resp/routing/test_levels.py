@@ -132,6 +132,18 @@ async def test_a_blocked_command_keeps_its_deadline(
     assert 3 <= trio.current_time() - started < 3.5
 
 
+async def test_a_blocked_command_keeps_its_deadline_when_a_paused_leader_hands_over(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client, started = servers.connect(1), trio.current_time()
+    client.send(f"BLPOP {A} 3")
+    await client.take()
+    await servers.ask(1, "CLIENT PAUSE 10000 WRITE")
+    await servers[1].serving.resign()
+    assert await client.replies(1) == [None]
+    assert 3 <= trio.current_time() - started < 3.5
+
+
 async def test_watch_notices_a_write_at_the_next_leader(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
