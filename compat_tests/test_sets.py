@@ -213,6 +213,18 @@ def test_a_watched_set(both: Both, command: tuple[Argument, ...]) -> None:
     other.close()
 
 
+@pytest.mark.parametrize(
+    ("count", "size", "is_whole"), [(128, 64, True), (129, 64, False), (128, 65, False)]
+)
+def test_a_small_set_is_scanned_in_one_call(
+    both: Both, count: int, size: int, is_whole: bool
+) -> None:
+    """As in Redis 7.2 and later, whose version Meridian reports."""
+    members = [b"%*d" % (size, number) for number in range(count)]
+    both.do("SADD", "k", *members)
+    assert (both.meridian.value("SSCAN", "k", 0, "COUNT", 5) == [b"0", members]) is is_whole
+
+
 def test_many_members(both: Both) -> None:
     """SSCAN returns all members with any COUNT. SRANDMEMBER returns existing members."""
     members = [f"m{number}" for number in range(1500)]

@@ -21,7 +21,6 @@ _MEMORY = "cache-size-mb, block-cache-size-mb and memtable-size-mb limit the mem
 _THREADS = "a node runs its commands on one core; see workers"
 _CPU = "use taskset or the service manager"
 _MODULES = "modules are not supported"
-_ENCODINGS = "Meridian has its own encodings"
 
 #: Ignored directives, grouped by reason. The value after `=` is the default of Redis. A directive
 #: with that value causes no warning.
@@ -88,7 +87,6 @@ _NAMES_BY_REASON: dict[str, str] = {
         "latency-tracking=yes latency-tracking-info-percentiles=50,99,99.9"
     ),
     "the system chooses the source address": "bind-source-addr",
-    _ENCODINGS: "set-max-listpack-entries=128 set-max-listpack-value=64",
 }
 
 _REASONS: dict[str, str] = {}

@@ -69,7 +69,10 @@ _REDIS_VALUE_BYTES_MAX = 512 * _MEGABYTE
 _NO_SAMPLES = "eviction uses neither samples nor access counters; see maxmemory-policy"
 _ALWAYS_LOGGED = "every write is logged; appendfsync says when the log is fsynced"
 _FREED_IN_SLICES = "values are always freed in small slices"
-_ENCODING = "Meridian has its own encodings; the option changes only the reply of OBJECT ENCODING"
+_ENCODING = (
+    "Meridian has its own encodings. The option changes only the reply of OBJECT ENCODING, and "
+    "whether a scan returns a collection whole"
+)
 _ENCODING_UNUSED = "Meridian has its own encodings"
 
 
@@ -598,7 +601,7 @@ class Parameters(StorageParameters):
     list_max_listpack_size: int = integer(
         "list-max-listpack-size", -2, -INT32_MAX - 1, INT32_MAX, Section.ENCODINGS,
         "Entries per node of a list in Redis, or its size from -1 (4kb) to -5 (64kb).",
-        aliases=("list-max-ziplist-size",), no_effect=_ENCODING,
+        aliases=("list-max-ziplist-size",), no_effect=_ENCODING_UNUSED,
     )
     list_compress_depth: int = integer(
         "list-compress-depth", 0, 0, INT32_MAX, Section.ENCODINGS,
@@ -608,6 +611,14 @@ class Parameters(StorageParameters):
     set_max_intset_entries: int = integer(
         "set-max-intset-entries", 512, 0, INT64_MAX, Section.ENCODINGS,
         "Number of integers up to which Redis stores a set as an intset.", no_effect=_ENCODING,
+    )
+    set_max_listpack_entries: int = integer(
+        "set-max-listpack-entries", 128, 0, INT64_MAX, Section.ENCODINGS,
+        "Number of members up to which SSCAN returns a set in the cache whole.",
+    )
+    set_max_listpack_value_bytes: int = row(
+        "set-max-listpack-value", MemoryType(0, INT64_MAX), 64, Section.ENCODINGS,
+        "Size of a member up to which SSCAN returns a set in the cache whole.",
     )
     zset_max_listpack_entries: int = integer(
         "zset-max-listpack-entries", 128, 0, INT64_MAX, Section.ENCODINGS,

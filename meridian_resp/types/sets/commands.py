@@ -251,13 +251,13 @@ def smove(context: Context, arguments: list[bytes]) -> Reply:
     tips=["nondeterministic_output"],
 )  # fmt: skip
 def sscan(context: Context, arguments: list[bytes]) -> Reply:
-    """SSCAN key cursor [MATCH pattern] [COUNT count]: an intset is returned whole."""
+    """SSCAN key cursor [MATCH pattern] [COUNT count]: a small set is returned whole."""
     cursor = scan_cursor(arguments[2])
     current = read_elements(context, arguments[1], Set)
     if current is None:
         return array([bulk(b"0"), EMPTY_ARRAY])
     pattern, count, _ = scan_options(arguments[3:])
-    if current.encoding(context.settings) == "intset":
+    if current.is_small(context.settings):
         cursor, found = 0, list(current.members)
     else:
         cursor, found = current.access.scan(cursor, count)

@@ -146,6 +146,13 @@ class Set(Collection):
         )
         return "intset" if is_intset else "hashtable"
 
+    def is_small(self, settings: Settings) -> bool:
+        """Returns whether Redis 7.2 would store the set as an intset or a listpack."""
+        return self.encoding(settings) == "intset" or (
+            self._count_peak <= settings.set_max_listpack_entries
+            and all(len(one) <= settings.set_max_listpack_value_bytes for one in self.members)
+        )
+
     def digest(self, digest: bytes) -> bytes:
         for member in self.members:
             digest = joined(digest, member)

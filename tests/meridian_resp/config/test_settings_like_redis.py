@@ -35,6 +35,7 @@ NAMES = [
         "appendonly", "requirepass", "protected-mode", "maxclients", "key-size-max-bytes",
         "value-size-max-bytes", "turn-bytes-max", "turn-commands-max", "tick-time-max-us",
         "cache-size-mb", "consistency-default", "cluster-redirects", "cluster-forward-timeout",
+        "set-max-listpack-entries", "set-max-listpack-value",
         "port", "bind", "cluster-announce-ip", "write-quorum", "read-quorum",
         "transfer-throughput-mb", "repair-interval", "transaction-size-max-bytes", "tls-port",
         "search-memory-mb", "search-timeout", "search-default-dialect",

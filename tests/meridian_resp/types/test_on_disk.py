@@ -293,11 +293,12 @@ def test_writers_do_not_restart_a_load(server: Server, loads: list[type[Collecti
 def test_a_scan_returns_each_element_once_while_the_form_changes(
     server: Server, scan: str, loading: str
 ) -> None:
-    server.reply("CONFIG SET hash-max-listpack-entries 0")
+    no_listpacks = "CONFIG SET hash-max-listpack-entries 0 set-max-listpack-entries 0"
+    server.reply(no_listpacks)
     expected, found, cursor, forms = server.reply(loading), [], "0", set()
     for number in range(100):
         server = cold(server) if number % 2 else server
-        server.reply("CONFIG SET hash-max-listpack-entries 0", "PING" if number % 2 else loading)
+        server.reply(no_listpacks, "PING" if number % 2 else loading)
         forms.add(is_whole(server, scan[-1]))
         cursor, items = server.reply(f"{scan} {cursor} COUNT 7")
         found += items[:: 2 if scan[0] == "H" else 1]
