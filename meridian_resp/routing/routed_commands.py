@@ -143,6 +143,8 @@ class RoutedCommands:
         self._routing = routing
         self._forwarding = forwarding
         self._gathering = gathering
+        #: The partitions that `check_call` has used for the running script, and whether to write.
+        self._script_uses: set[tuple[int, bool]] = set()
 
     def install(self, runnables: Runnables) -> None:
         """Wraps the handlers."""
@@ -229,7 +231,8 @@ class RoutedCommands:
             (partition.is_full or slot in session.forwarded) and not _must_run_here(context)
         ):
             return self._run_elsewhere(command, context, arguments, slot, level)
-        replicas.use(session, partition, level, command.is_write)
+        if context.script_client is None:  # see `check_call`
+            replicas.use(session, partition, level, command.is_write)
         context.database = partition.database
         try:
             outcome = command.handler(context, arguments)
@@ -258,7 +261,7 @@ class RoutedCommands:
 
         def hold_reply() -> None:
             check()
-            for partition in partitions:
+            for partition in partitions if context.script_client is None else ():
                 self._replicas.use(session, partition, level, command.is_write)
 
         def run(steps: Generator[None, None, Reply]) -> Generator[None, None, Reply]:
@@ -422,7 +425,7 @@ class RoutedCommands:
             )
         else:
             return self._gathering.cover(session, command.spec, arguments, level, covered)
-        for partition in partitions:
+        for partition in partitions if context.script_client is None else ():
             replicas.use(session, partition, level, command.is_write)
         context.database = database
         try:
@@ -454,10 +457,18 @@ class RoutedCommands:
             raise CommandError(_OLD_NODES)
         return session.permissions.line
 
+    def begin_script(self, keys: list[bytes]) -> int | None:
+        """Must be called before a script. Returns the slot of its declared keys, if it has any."""
+        self._script_uses.clear()
+        return common_slot(keys)
+
     def check_call(
         self, client: Session, spec: CommandSpec, arguments: list[bytes], slot: int | None
     ) -> None:
         """Checks a `redis.call` against the slot of the script's declared keys, if it has any.
+
+        The client's reply then waits for the quorum of each partition that the script uses. That
+        is recorded only once, because the record is kept until the tick ends.
 
         Raises:
             CommandError: its keys are in another slot, or on another node.
@@ -473,8 +484,11 @@ class RoutedCommands:
             partitions = [partition]
         else:
             raise CommandError(_foreign_key(keys[0], called, slot))
+        level = self._replicas.level_of(client, is_write)
         for one in partitions:
-            self._replicas.use(client, one, self._replicas.level_of(client, is_write), is_write)
+            if (one.number, is_write) not in self._script_uses:
+                self._replicas.use(client, one, level, is_write)
+                self._script_uses.add((one.number, is_write))
 
     # --- transactions ---
 

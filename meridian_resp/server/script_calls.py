@@ -16,7 +16,6 @@ from meridian_resp.commands.tracking import track_read
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY
 from meridian_resp.routing.forward_execution import ProxySession
-from meridian_resp.routing.routing import common_slot
 from meridian_resp.scripting.interpreter import MEMORY_BYTES_MAX, OUT_OF_MEMORY, Raised
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys
 from meridian_resp.session.registry import NO_FLAGS, WRITING, Flag
@@ -104,7 +103,7 @@ class ScriptCalls:
         self._client = context.script_client = client
         self._unchecked = self._allowed.of(session.permissions) if client.tracking is None else {}
         if self._router is not None:
-            self._slot = common_slot(run.command[3 : 3 + run.key_count])
+            self._slot = self._router.begin_script(run.command[3 : 3 + run.key_count])
         self._was_in_transaction = context.server.is_in_transaction
         context.server.is_in_transaction = True
         session.database = self._client.database

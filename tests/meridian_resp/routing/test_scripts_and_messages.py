@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from itertools import product
+from typing import Any
 
+import pytest
 import trio
 from trio.abc import Clock
 
@@ -170,3 +172,42 @@ async def test_notifications_are_dropped_while_too_many_wait(autojump_clock: Clo
         assert len(await subscriber.replies(1)) == 84
         await servers.ask(1, f"GET {A}")
         assert len(await subscriber.replies(1)) == 1
+
+
+@pytest.mark.parametrize(
+    ("call", "keys"),
+    [
+        ("'get', ARGV[1]", [A]),
+        ("'get', ARGV[1 + i % 2]", []),
+        ("'keys', 'none*'", []),
+        ("'randomkey'", [A]),
+    ],
+)
+async def test_repeated_calls_of_a_script_add_no_quorum_waits(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, call: str, keys: list[str]
+) -> None:
+    """They are kept until the tick ends, so an endless loop would take all memory of the node."""
+    script = f"for i = 1, ARGV[3] do redis.call({call}) end"
+    async with joined(replicas=1) as servers:
+        replicas, counts = servers[1].serving.replicas, []
+        use = replicas.use
+
+        def count_use(*arguments: Any, **options: Any) -> None:
+            counts[-1] += 1
+            use(*arguments, **options)
+
+        monkeypatch.setattr(replicas, "use", count_use)
+        for calls in (2, 10):
+            counts.append(0)
+            command = request("EVAL", script, len(keys), *keys, A, B, calls)
+            assert await servers.ask(1, command) is None
+    assert counts[0] == counts[1] > 0
+
+
+async def test_a_script_without_keys_waits_for_the_quorum_each_time(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client, command = servers.connect(1), request("EVAL", f"return redis.call('incr', '{A}')", 0)
+    assert await client.ask(command) == 1
+    servers.isolate(1)
+    assert (await client.ask(command)).startswith("NOQUORUM")
