@@ -389,6 +389,13 @@ class Forwarding:
 
     # --- failures ---
 
+    def excuse_pause(self, seconds: float, now: float) -> None:
+        """Extends the timeouts of sent requests by a pause in which this node read no replies."""
+        for request in self._in_flight.values():
+            # The timeout of a blocking command goes on.
+            if request.blocking is None or request.message.refusal is not None:
+                request.since = min(request.since + seconds, now)
+
     def check(self) -> None:
         """Gives up the requests that will get no answer, and tries the parked ones again."""
         now = self._monotonic()

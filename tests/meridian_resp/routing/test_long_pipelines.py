@@ -87,3 +87,27 @@ async def test_requests_do_not_keep_waiting_for_room_at_a_leader_without_quorum(
     async with joined(4, appendfsync=AppendFsync.ALWAYS) as servers:
         monkeypatch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
         assert "nothing was done" in await servers.ask(4, *[f"INCR {KEY}"] * 15)
+
+
+@pytest.mark.parametrize("is_leader_isolated", [False, True])
+async def test_a_long_script_of_the_sender_does_not_count_towards_the_timeout(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_leader_isolated: bool
+) -> None:
+    """The node neither sends requests nor reads replies while the script runs."""
+    async with joined(cluster_forward_timeout_ms=500) as servers:
+        client, scripts = servers.connect(2), servers[2].node.scripts
+        await client.ask(f"RPUSH {KEY} job")
+        evaluate = scripts.evaluate
+
+        def evaluate_slowly(command: list[bytes], **options: bool) -> bytes:
+            autojump_clock.jump(3)
+            return evaluate(command, **options)
+
+        monkeypatch.setattr(scripts, "evaluate", evaluate_slowly)
+        if is_leader_isolated:
+            servers.isolate(1)
+        replies = await client.pipeline(f"LPOP {KEY}", f"LLEN {KEY}", f"EVAL return 1 {KEYS[2]}")
+        if is_leader_isolated:
+            assert "did not answer within 500 ms" in replies[0]
+        else:
+            assert replies == ["job", 0, None]
