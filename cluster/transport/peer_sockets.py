@@ -203,15 +203,25 @@ class PeerSockets:
         if self._closing:
             self._close_now()
 
-    def _transmit(self, link: Link, now: float) -> None:
+    def fill_buffers(self) -> None:
+        """Like `flush`, but sends all that the sockets accept. For ticks that take long."""
+        self.flush()
+        now = self._monotonic()
+        for link in list(self._by_number.values()):
+            while link.is_up and link.is_writing and self._transmit(link, now):
+                pass
+
+    def _transmit(self, link: Link, now: float) -> bool:
+        """Sends once; returns whether the socket has accepted any bytes."""
         try:
             sent = link.transmit(self._poller, self._options.send_bytes)
         except OSError as failure:
             self._end(link, f"write failed: {failure.strerror}", now)
-            return
+            return False
         if sent:
             self._traffic.bytes_out += sent
             link.sent_at = now
+        return sent > 0
 
     # --- the reactor's side ---
 

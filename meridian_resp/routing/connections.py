@@ -275,3 +275,11 @@ class Connections:
                 slow.append(peer)
         for peer in slow:
             self.drop(peer, "more than peer-queue-max waits to be sent", now)
+
+    def keep_alive(self, now: float) -> None:
+        """Queues a keepalive for each peer, or more of the messages that it could not overtake."""
+        for peer in list(self.by_node.values()):
+            if not peer.queued_bytes:
+                peer.send(TickMessage([], [], []), 0)
+            elif not peer.send_parts():
+                self.drop(peer, "more than peer-queue-max waits to be sent", now)

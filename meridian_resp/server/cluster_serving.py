@@ -24,7 +24,6 @@ from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.connections import Connections
 from meridian_resp.routing.forwarding import Forwarding
 from meridian_resp.routing.gathering import Gathering
-from meridian_resp.routing.messages import TickMessage
 from meridian_resp.routing.publications import Publishing
 from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
     from meridian_resp.routing.connections import Peer
     from meridian_resp.routing.forward_execution import ForwardExecution
+    from meridian_resp.routing.messages import TickMessage
     from meridian_resp.server.late_replies import LateReplies
     from meridian_resp.server.output import Output
     from meridian_resp.session.cluster_port import ClusterPort
@@ -69,6 +69,9 @@ class PeerIo(Protocol):
 
     def flush(self) -> None:
         """Sends queued messages."""
+
+    def fill_buffers(self) -> None:
+        """Sends as much as the sockets accept, without waiting until they are reported ready."""
 
 
 @frozen
@@ -300,10 +303,8 @@ class ClusterServing:
         if now < max(self._due_at, self._kept_alive_at) + _CHECK_S:
             return
         self._kept_alive_at = now
-        for connection in list(self.connections.by_node.values()):
-            if not connection.queued_bytes:
-                connection.send(TickMessage([], [], []), 0)
-        self._peers.flush()
+        self.connections.keep_alive(now)
+        self._peers.fill_buffers()
 
     # --- running and stopping ---
 

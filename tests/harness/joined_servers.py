@@ -156,6 +156,9 @@ class _Port(FakeCluster):
     def flush(self) -> None:
         pass
 
+    def fill_buffers(self) -> None:
+        pass
+
 
 class _PausingIo(MemoryIo):
     """Keeps the reactor waiting until `paused_until`."""
