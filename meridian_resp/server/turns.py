@@ -126,7 +126,7 @@ class Turns:
             session.is_blocked, session.must_finish = False, True
         if session.must_finish:
             self._output.update_interest(session)  # epoll reports EOF again after the command
-        elif session.replies.has_pending:
+        elif session.replies.ready or session.replies.find_pending():
             self._unblock(session, None)
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)

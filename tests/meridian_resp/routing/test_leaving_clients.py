@@ -1,0 +1,31 @@
+"""Clients that close their connections while commands or replies are pending."""
+
+from __future__ import annotations
+
+import trio
+from trio.abc import Clock
+
+from tests.harness.joined_servers import KEYS, JoinedServers
+
+A, B, C = KEYS.values()
+
+
+async def test_a_half_closed_client_gets_a_forwarded_reply_behind_a_local_one(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    servers.held.add((2, 1))
+    client.send(f"INCR {B}")
+    await trio.sleep(0.05)
+    servers.held.add((1, 2))
+    client.send(f"INCR {A}", f"INCR {B}")
+    await trio.sleep(0.05)
+    # Without a wakeup, the server reads the end in the tick in which the first reply arrives.
+    client.socket.connection.is_ended = True
+    servers.held.remove((2, 1))
+    servers.wakeup.ring()
+    await trio.sleep(0.05)
+    servers.heal()
+    await trio.sleep(0.1)
+    assert await client.take() == [1, 1, 2]
+    assert client.socket.is_closed
