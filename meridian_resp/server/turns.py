@@ -127,7 +127,7 @@ class Turns:
         if session.must_finish:
             self._output.update_interest(session)  # epoll reports EOF again after the command
         elif session.replies.ready or session.replies.find_pending():
-            self._unblock(session, None)
+            session.is_muted |= self._unblock(session, None)
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)
         else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 from trio.abc import Clock
 
@@ -28,4 +29,17 @@ async def test_a_half_closed_client_gets_a_forwarded_reply_behind_a_local_one(
     servers.heal()
     await trio.sleep(0.1)
     assert await client.take() == [1, 1, 2]
+    assert client.socket.is_closed
+
+
+@pytest.mark.parametrize("blocking", [f"BLPOP {A} 0", f"BLPOP {C} 0"])
+async def test_a_half_closed_client_gets_no_reply_to_a_command_that_still_waits(
+    servers: JoinedServers, blocking: str, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    servers.latency = lambda: 0.01
+    client.send(f"INCR {B}", blocking)
+    client.socket.end()
+    await trio.sleep(1)
+    assert await client.take() == [1]
     assert client.socket.is_closed
