@@ -1,8 +1,9 @@
 """Commands that take longer than a tick: in slices on the reactor, or in their own tasks.
 
 In both cases the client's later commands wait (`Session.is_busy`), so replies stay in order. As
-in Redis, a command finishes even if the input ends, unless it only waits. If the connection is
-reset or killed, its slices are dropped and its task is cancelled.
+in Redis, a command finishes even if the input ends, unless it only waits. If the client is
+killed, its slices are dropped and its task is cancelled. After a reset of the connection, only a
+read in slices is dropped, and only if no command waits behind it.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from meridian_resp.keyspace.jobs import NextTick
 from meridian_resp.protocol.replies import error
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, RunAgain, Slices
+from meridian_resp.session.registry import WRITING
 from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
 
@@ -202,6 +204,9 @@ class LongCommands:
 
     def _step(self, turns: TurnsPort, session: Session, work: Slices) -> bool:
         """Runs one slice of a command; returns whether there are more."""
+        is_unwanted = session.has_hung_up and not session.backlog
+        if is_unwanted and work.command is not None and not work.command[0].flags & WRITING:
+            self._output.close_later(session, session.close_reason)
         if session.is_gone:
             work.steps.close()
             return False

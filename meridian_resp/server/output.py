@@ -16,7 +16,7 @@ from typing import Final
 from meridian_resp.config.redis_values import BufferLimit, BufferLimits
 from meridian_resp.server.io import PEER_CLOSED, READABLE, WRITABLE, Io
 from meridian_resp.session.replies import PendingReply
-from meridian_resp.session.session import Session
+from meridian_resp.session.session import ReplyMode, Session
 
 #: Amount of unsent output above the soft limit at which the commands of a client wait.
 UNSENT_BYTES_MAX: Final = 1 << 20
@@ -75,6 +75,44 @@ class Output:
         session.close_reason = reason
         self.mark_dirty(session)
 
+    def hang_up(self, session: Session, reason: str) -> None:
+        """Closes a session whose client has left, but only after its received commands have run.
+
+        Redis runs all commands of a read before it notices that the client has left. Their
+        replies are dropped. The socket is not watched meanwhile, because it is always ready.
+        """
+        if session.is_closing or not (session.backlog or session.must_finish):
+            self.close_later(session, reason)
+        elif not session.has_hung_up:
+            session.has_hung_up, session.close_reason = True, reason
+            session.is_reading = session.is_writing = session.is_reading_ahead = False
+            self._io.unregister(session.fd)
+            self.mark_dirty(session)
+            self._follow_hung_up(session)
+
+    def _follow_hung_up(self, session: Session) -> None:
+        """Drops the replies of a client that has left, and closes it when it has no more work."""
+        replies = session.replies
+        while replies.is_sendable:
+            replies.take(_SEND_BYTES_MAX)
+        if session.is_blocked or session.is_closing:
+            self.close_later(session, session.close_reason)
+        elif not (session.backlog or session.is_busy or session.is_parked):
+            if session.reply_mode is not ReplyMode.OFF:
+                self.close_later(session, session.close_reason)
+            elif self.may_run(session):
+                # Without replies no send fails, so Redis reads to the end of the input.
+                session.has_hung_up, session.is_reading = False, True
+                self._io.register(session.fd, READABLE)
+
+    def _fail_send(self, session: Session, error: OSError) -> None:
+        reason = f"write failed: {error.strerror}"
+        if isinstance(error, ConnectionError):
+            self.hang_up(session, reason)
+            self.update_interest(session)
+        else:
+            self.close_later(session, reason)
+
     # --- sending ---
 
     def end_tick(self, session: Session, wait_offset: int | None) -> None:
@@ -101,7 +139,7 @@ class Output:
         except BlockingIOError:
             sent = 0
         except OSError as error:
-            self.close_later(session, f"write failed: {error.strerror}")
+            self._fail_send(session, error)
             return
         self.total_bytes += sent
         if sent < len(data):
@@ -149,7 +187,7 @@ class Output:
             except BlockingIOError:
                 sent = 0
             except OSError as error:
-                self.close_later(session, f"write failed: {error.strerror}")
+                self._fail_send(session, error)
                 return
             self.total_bytes += sent
             if sent < len(data):
@@ -222,6 +260,9 @@ class Output:
 
     def update_interest(self, session: Session) -> None:
         """Updates which events of the session's socket are reported."""
+        if session.has_hung_up:
+            self._follow_hung_up(session)
+            return
         wants_write = session.replies.is_sendable
         is_held = session.backlog or session.is_closing or session.is_parked or session.must_finish
         wants_read = not is_held and self.may_run(session)
@@ -248,6 +289,6 @@ class Output:
 
     def watch_for_close(self, session: Session, *, is_wanted: bool) -> None:
         """Sets whether to report that a blocked client has closed its connection."""
-        if session.fd >= 0:
+        if session.fd >= 0 and not session.has_hung_up:
             events = (PEER_CLOSED if is_wanted else 0) | (WRITABLE if session.is_writing else 0)
             self._io.modify(session.fd, events)

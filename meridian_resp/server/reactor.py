@@ -238,17 +238,9 @@ class Reactor:
                 self._turns.queue_to_run(session)
                 if event == WRITABLE and not session.unparsed:
                     continue
-            if session.backlog or session.is_closing or not (session.is_reading or event & HANGUP):
-                is_paused = session.is_waiting and self._keyspace.state.is_paused
-                # As in Redis, commands that wait for keys or for the end of a pause are dropped.
-                if event & HANGUP or (event & PEER_CLOSED and is_paused):
-                    self._output.close_later(session, "client closed connection")
-                elif event & PEER_CLOSED:
-                    self._output.watch_for_close(session, is_wanted=False)
-                    if session.is_blocked:
-                        self._turns.end_of_stream(session)
-                elif session.is_reading_ahead and not event & WRITABLE:
-                    self._read_ahead(session)
+            is_held = session.must_finish if event & HANGUP else not session.is_reading
+            if is_held or session.backlog or session.is_closing:
+                self._follow_held(session, event)
                 continue
             if session.unparsed:
                 self._take_unparsed(session)
@@ -265,6 +257,21 @@ class Reactor:
             elif len(data) < SMALL_READ_BYTES:
                 session.read_bytes = SMALL_READ_BYTES
             self.received.append((session, data))
+
+    def _follow_held(self, session: Session, event: int) -> None:
+        """Handles an event of a session that takes no new commands now."""
+        is_paused = session.is_waiting and self._keyspace.state.is_paused
+        # As in Redis, commands that wait for keys or for the end of a pause are dropped.
+        if event & (HANGUP | PEER_CLOSED) and is_paused:
+            self._output.close_later(session, "client closed connection")
+        elif event & HANGUP:
+            self._output.hang_up(session, "client closed connection")
+        elif event & PEER_CLOSED:
+            self._output.watch_for_close(session, is_wanted=False)
+            if session.is_blocked:
+                self._turns.end_of_stream(session)
+        elif session.is_reading_ahead and not event & WRITABLE:
+            self._read_ahead(session)
 
     def receive_from_clients(self) -> None:
         """Accepts clients, and reads from those without replies in this tick. Does not read

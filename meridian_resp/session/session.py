@@ -155,6 +155,7 @@ class Session:
         "fd",
         "forwarded",
         "forwarded_bytes",
+        "has_hung_up",
         "identifier",
         "info",
         "input_failure",
@@ -336,6 +337,8 @@ class Session:
         self.is_dirty = False
         self.is_writing = False
         self.soft_limit_since_s = 0.0
+        #: The client has left, but some of its commands have yet to run; see `Output.hang_up`.
+        self.has_hung_up = False
         #: Close the connection when all replies are sent.
         self.is_closing = False
         #: The connection will be closed at the end of the tick.

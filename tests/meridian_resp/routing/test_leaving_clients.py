@@ -43,3 +43,29 @@ async def test_a_half_closed_client_gets_no_reply_to_a_command_that_still_waits(
     await trio.sleep(1)
     assert await client.take() == [1]
     assert client.socket.is_closed
+
+
+@pytest.mark.parametrize("number", [1, 4])
+@pytest.mark.parametrize(
+    "first",
+    [
+        [f"GET {B}"] * 300,
+        [f"GET {B}", "PUBLISH channel message"],
+        [f"WATCH {B}", "MULTI", f"SET {B} 1", "EXEC", "PING"],
+        ["KEYS *"],
+        ["CLIENT REPLY OFF"],
+    ],
+)
+async def test_received_commands_run_after_a_reset(
+    servers: JoinedServers, number: int, first: list[str], autojump_clock: Clock
+) -> None:
+    """A client that closes its socket without reading the replies causes a reset."""
+    servers.latency = lambda: 0.01
+    client = servers.connect(number)
+    client.send(*first, *[f"INCR {C}"] * 200, f"BLPOP {A} 0", f"INCR {C}")
+    await client.take()
+    client.socket.reset()
+    await trio.sleep(1)
+    assert client.socket.is_closed
+    assert await servers.ask(1, f"GET {C}") == "200"
+    assert await servers.ask(1, f"RPUSH {A} job", f"LLEN {A}") == 1
