@@ -300,6 +300,9 @@ class Forwarding:
         request = self._blocking.pop(session, None)
         if request is None:
             return False
+        if not (refusal or session.is_closing):
+            # The message may not have left yet, and the leader must still try the command once.
+            request.message = replace(request.message)
         request.message.refusal = refusal
         request.since = self._monotonic()
         if request.route is None:

@@ -69,3 +69,19 @@ async def test_received_commands_run_after_a_reset(
     assert client.socket.is_closed
     assert await servers.ask(1, f"GET {C}") == "200"
     assert await servers.ask(1, f"RPUSH {A} job", f"LLEN {A}") == 1
+
+
+async def test_a_pop_is_forwarded_although_the_input_ends_in_its_tick(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await servers.ask(1, f"RPUSH {A} job")
+    client = servers.connect(4)
+    send = client.socket.connection.send
+
+    def send_and_end(data: bytes) -> int:
+        client.socket.end()
+        return send(data)
+
+    monkeypatch.setattr(client.socket.connection, "send", send_and_end)
+    replies = await client.pipeline(f"GET {B}", "PUBLISH channel message", f"BLPOP {A} 0")
+    assert replies == [None, 0, [A, "job"]]
