@@ -391,8 +391,9 @@ async def _serve(
         history = ClusterHistory(cluster, node.cluster_events, io.wall_ms)
         cluster_nursery.start_soon(history.run, Path(settings.dir, DIRECTORY_NAME))
         worker = Worker(assignment, node, cluster) if assignment else None
-        await _serve_clients(node, settings, supervisor, worker)
         assert node.serving is not None
+        with node.serving.busy_timer.running():
+            await _serve_clients(node, settings, supervisor, worker)
         await node.serving.save_clean_stop(engine)
         await cluster.leave()
         cluster_nursery.cancel_scope.cancel()

@@ -151,6 +151,9 @@ class Link:
             sent = connection.send(data)
         except BlockingIOError:
             sent = 0
+        except OSError:
+            self.unsent = memoryview(data)  # a later send must not skip it
+            raise
         self.unsent = memoryview(data)[sent:] if sent < len(data) else None
         self.want_to_write(poller, self.unsent is not None or self.core.has_output)
         return sent

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import Protocol
 
@@ -204,24 +205,26 @@ class PeerSockets:
             self._close_now()
 
     def fill_buffers(self) -> None:
-        """Like `flush`, but sends all that the sockets accept. For ticks that take long."""
-        self.flush()
-        now = self._monotonic()
-        for link in list(self._by_number.values()):
-            while link.is_up and link.is_writing and self._transmit(link, now):
-                pass
+        """Sends all that the sockets accept. For ticks that take long.
 
-    def _transmit(self, link: Link, now: float) -> bool:
-        """Sends once; returns whether the socket has accepted any bytes."""
+        Makes no callbacks and ends no link. A failed send is repeated by the reactor.
+        """
+        now, size = self._monotonic(), self._options.send_bytes
+        for link in self._by_number.values():
+            with suppress(OSError):
+                while link.is_up and (sent := link.transmit(self._poller, size)):
+                    self._traffic.bytes_out += sent
+                    link.sent_at = now
+
+    def _transmit(self, link: Link, now: float) -> None:
         try:
             sent = link.transmit(self._poller, self._options.send_bytes)
         except OSError as failure:
             self._end(link, f"write failed: {failure.strerror}", now)
-            return False
+            return
         if sent:
             self._traffic.bytes_out += sent
             link.sent_at = now
-        return sent > 0
 
     # --- the reactor's side ---
 

@@ -117,10 +117,9 @@ class Connection(Peer):
     def send_parts(self) -> bool:
         """Moves waiting parts to the link; returns False if the link has failed."""
         while self.unsent and self.link.queued_bytes < _LINK_BYTES_MAX:
-            part = self.unsent.popleft()
-            self._unsent_bytes -= len(part.data)
-            if not self.link.send(part):
+            if not self.link.send(self.unsent[0]):
                 return False
+            self._unsent_bytes -= len(self.unsent.popleft().data)
         return True
 
     def decode(self, part: GroupMessages) -> TickMessage:
@@ -276,10 +275,13 @@ class Connections:
         for peer in slow:
             self.drop(peer, "more than peer-queue-max waits to be sent", now)
 
-    def keep_alive(self, now: float) -> None:
-        """Queues a keepalive for each peer, or more of the messages that it could not overtake."""
-        for peer in list(self.by_node.values()):
-            if not peer.queued_bytes:
+    def keep_alive(self) -> None:
+        """Queues a keepalive for each peer, or more of the messages that it could not overtake.
+
+        Drops no connection, because the replication core may be running. `send` does that later.
+        """
+        for peer in self.by_node.values():
+            if peer.queued_bytes:
+                peer.send_parts()
+            else:
                 peer.send(TickMessage([], [], []), 0)
-            elif not peer.send_parts():
-                self.drop(peer, "more than peer-queue-max waits to be sent", now)

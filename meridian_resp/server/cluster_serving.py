@@ -28,6 +28,7 @@ from meridian_resp.routing.publications import Publishing
 from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
+from meridian_resp.server.busy_timer import BusyTimer
 from meridian_resp.server.replication_health import ReplicationHealth
 from meridian_resp.session.cluster_port import is_outside
 
@@ -56,6 +57,8 @@ _CHECK_S: Final = 0.1
 _TIMER_EARLY_S: Final = 0.002
 #: How long a stopping node tries to hand over its leaderships, and to save that it has stopped.
 _RESIGN_S: Final = 3.0
+#: The modules whose state `keep_alive` changes, so it must not interrupt them.
+_SENDING_MODULES: Final = ("cluster.transport.", Connections.__module__)
 
 
 class PeerIo(Protocol):
@@ -161,6 +164,7 @@ class ClusterServing:
         #: this process is assumed to have been paused.
         self._due_at = math.inf
         self._kept_alive_at = -math.inf
+        self.busy_timer = BusyTimer(self.keep_alive, _SENDING_MODULES, monotonic)
         settings.on_change("cluster-require-full-coverage", self._take_coverage)
         settings.on_change("consistency-default", self._take_default_level)
         parts.port.attach(self)
@@ -230,6 +234,7 @@ class ClusterServing:
         """Appends the writes of the tick to the log, and sends the messages for the peers."""
         replicas, execution, now = self.replicas, self.execution, self._monotonic()
         self._excuse_pause(now)
+        self.busy_timer.reset(now)
         if execution.running:
             execution.collect(self._output.dirty)
         execution.report_running(now)
@@ -297,13 +302,14 @@ class ClusterServing:
     def keep_alive(self) -> None:
         """Sends keepalives to the peers during a long command.
 
-        Does nothing until a tick is overdue, so it may be called often.
+        Does nothing until a tick is overdue, so it may be called often. `busy_timer` calls it in
+        the middle of any code but that of `_SENDING_MODULES`, so it must change no other state.
         """
         now = self._monotonic()
         if now < max(self._due_at, self._kept_alive_at) + _CHECK_S:
             return
         self._kept_alive_at = now
-        self.connections.keep_alive(now)
+        self.connections.keep_alive()
         self._peers.fill_buffers()
 
     # --- running and stopping ---

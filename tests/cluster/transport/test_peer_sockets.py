@@ -242,6 +242,17 @@ def test_a_name_is_looked_up_without_waiting() -> None:
     assert [reason for _, reason in node.failed[1:]] == ["its host has no address", "timed out"]
 
 
+def test_filling_the_buffers_leaves_a_broken_link_to_the_reactor() -> None:
+    """The caller may have interrupted the code that the callbacks would run."""
+    group, first, second = joined()
+    ends_of(group, second.endpoint.host)[0].is_closed = True
+    first.peers.send(second.endpoint, ClaimsRequest(2))
+    first.peers.fill_buffers()
+    assert first.links[0].is_up
+    first.peers.flush()
+    assert not first.peers.links()
+
+
 def test_a_quiet_link_stays_and_a_silent_one_is_broken() -> None:
     group, first, second = joined()
     group.advance(120.0)

@@ -1,0 +1,76 @@
+"""Interrupts a long tick, so that a busy cluster node can send keepalives.
+
+A command with 300,000 arguments takes seconds, spread over the loops of many modules: to parse,
+execute, encode, append and apply it. A signal interrupts them all, at no cost per element.
+
+The timer counts CPU time. So a node that waits for a broken disk stays silent, and is replaced.
+Python runs the handler in the main thread, between two bytecodes, but never within C code.
+"""
+
+from __future__ import annotations
+
+import math
+import signal
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from types import FrameType
+
+#: CPU time without a tick before the first signal, and between two signals.
+_INTERVAL_S: Final = 0.03
+#: The timer is reset at most this often, which saves a system call in most ticks.
+_RESET_AFTER_S: Final = 0.01
+#: A tick that takes longer is assumed to be an endless loop, and is no longer interrupted.
+TICK_MAX_S: Final = 60.0
+#: Deeper code is not interrupted, because a RecursionError would leave the work half done.
+_DEPTH_MAX: Final = 200
+
+
+class BusyTimer:
+    """Calls `work` regularly during a long tick, from a signal handler.
+
+    Args:
+        work: must not raise, and may change only the state of the `guarded` modules.
+        guarded: prefixes of the names of modules. No call is made while their code is running.
+    """
+
+    def __init__(
+        self, work: Callable[[], None], guarded: tuple[str, ...], monotonic: Callable[[], float]
+    ) -> None:
+        self._work = work
+        self._guarded = (*guarded, __name__)
+        self._monotonic = monotonic
+        self._reset_at = math.inf
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Enables the timer. Only for the main thread, and for one timer per process."""
+        signal.signal(signal.SIGVTALRM, self._interrupt)
+        signal.siginterrupt(signal.SIGVTALRM, False)
+        self._reset_at = -math.inf
+        try:
+            self.reset(self._monotonic())
+            yield
+        finally:
+            # The handler stays, because a pending signal would otherwise end the process.
+            self._reset_at = math.inf
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+
+    def reset(self, now: float) -> None:
+        """Must be called in each tick. Short ticks then get no signals, which would wake Trio."""
+        if now >= self._reset_at + _RESET_AFTER_S:
+            self._reset_at = now
+            signal.setitimer(signal.ITIMER_VIRTUAL, _INTERVAL_S, _INTERVAL_S)
+
+    def _interrupt(self, number: int, frame: FrameType | None) -> None:
+        if not 0 <= self._monotonic() - self._reset_at < TICK_MAX_S:
+            return
+        depth = 0
+        while frame is not None:
+            if frame.f_globals.get("__name__", "").startswith(self._guarded):
+                return
+            frame, depth = frame.f_back, depth + 1
+        if depth <= _DEPTH_MAX:
+            self._work()

@@ -1,0 +1,55 @@
+"""The signal that interrupts long ticks."""
+
+from __future__ import annotations
+
+import signal
+import time
+
+import pytest
+
+from meridian_resp.server.busy_timer import TICK_MAX_S, BusyTimer
+
+
+def test_work_is_called_in_a_computation_until_the_timer_is_stopped() -> None:
+    calls: list[None] = []
+    with BusyTimer(lambda: calls.append(None), (), time.monotonic).running():
+        until = time.process_time() + 5
+        while len(calls) < 2:
+            assert time.process_time() < until
+    assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0)
+
+
+def test_guarded_code_is_not_interrupted() -> None:
+    calls: list[None] = []
+    with BusyTimer(lambda: calls.append(None), (__name__,), time.monotonic).running():
+        signal.raise_signal(signal.SIGVTALRM)
+        assert not calls
+
+
+@pytest.mark.parametrize("has_ticked", [False, True])
+def test_an_endless_tick_is_no_longer_interrupted(has_ticked: bool) -> None:
+    calls: list[None] = []
+    now = 0.0
+    timer = BusyTimer(lambda: calls.append(None), (), lambda: now)
+    with timer.running():
+        now += TICK_MAX_S
+        if has_ticked:
+            timer.reset(now)
+        calls.clear()
+        signal.raise_signal(signal.SIGVTALRM)
+        assert bool(calls) is has_ticked
+
+
+def test_work_is_not_called_near_the_recursion_limit() -> None:
+    calls: list[None] = []
+
+    def descend() -> None:
+        try:
+            descend()
+        except RecursionError:
+            calls.clear()
+            signal.raise_signal(signal.SIGVTALRM)
+            assert not calls
+
+    with BusyTimer(lambda: calls.append(None), (), time.monotonic).running():
+        descend()
