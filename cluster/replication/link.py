@@ -27,6 +27,9 @@ class Link:
     is_last_resort: bool = False
     """The peer declines only because its snapshots have failed, so it could lead."""
 
+    busy_at: float = float("-inf")
+    """When the peer last sent a keepalive from within a long tick."""
+
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0
     acked_fsynced: int = 0

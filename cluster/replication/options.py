@@ -27,6 +27,8 @@ class ReplicationOptions:
     """Partitions that a node hands over at the same time, except when it stops."""
     quorum_timeout_s: float = 1.0
     """How long a reply waits for other replicas before it becomes an error."""
+    busy_timeouts_max: int = 4
+    """A reply waits this many times as long while a replica that it needs is busy."""
     message_bytes_max: int = 4 << 20
     """Size limit for the entries in one message; a single larger entry travels alone."""
     tail_bytes_max: int = 1 << 20

@@ -123,6 +123,16 @@ def _unmet(state: NodeState, wait: Wait, lost: Collection[Group]) -> list[tuple[
     ]
 
 
+def _awaits_busy_peer(state: NodeState, wait: Wait) -> bool:
+    """Whether a reply gets more time, because a voter will answer after its long tick."""
+    timeout_s = state.options.quorum_timeout_s
+    return state.now < wait.since + timeout_s * state.options.busy_timeouts_max and any(
+        link.acked < wait.tick and state.now < link.busy_at + timeout_s
+        for group, _ in wait.needs
+        for link in group.in_sync
+    )
+
+
 class QuorumWaits:
     """All waiting replies of a node.
 
@@ -226,7 +236,7 @@ class QuorumWaits:
         failed = []
         since_min = state.now - state.options.quorum_timeout_s
         for queue in self._queues():
-            while queue and queue[0].since <= since_min:
+            while queue and queue[0].since <= since_min and not _awaits_busy_peer(state, queue[0]):
                 wait = queue.popleft()
                 unmet = _unmet(state, wait, state.lost) or wait.needs
                 group, need = unmet[-1]

@@ -333,7 +333,8 @@ class Parameters(StorageParameters):
     )
     quorum_timeout_ms: int = integer(
         "quorum-timeout", 1000, 10, INT32_MAX, Section.CONSISTENCY,
-        "Time that a reply waits for other replicas. Then the client gets NOQUORUM.",
+        "Time that a reply waits for other replicas. Then the client gets NOQUORUM. It waits up "
+        "to four times as long for a replica that is busy with a long command.",
         unit="ms", change=Change.NEVER,
     )
     election_timeout_ms: int = integer(

@@ -43,6 +43,8 @@ _LINK_BYTES_MAX: Final = 4 << 20
 _ASK_INTERVAL_S: Final = 0.1
 #: A connection that is silent for this long is replaced. TCP would take longer to recover.
 _SILENCE_S: Final = 10.0
+#: Only a node in a long tick sends an empty message.
+_KEEPALIVE: Final = TickMessage([], [], [])
 
 
 class Peer:
@@ -259,6 +261,8 @@ class Connections:
             logger.warning("Node %s has sent a malformed message: %s", link.node, error)
             self.drop(connection, "malformed message", now)
             return None
+        if not message.replication and part.is_last and message == _KEEPALIVE:
+            connection.replication.busy_at = now
         return connection, message
 
     def send(self, replication: list[tuple[Link, list[Message]]], now: float) -> None:
@@ -284,4 +288,4 @@ class Connections:
             if peer.queued_bytes:
                 peer.send_parts()
             else:
-                peer.send(TickMessage([], [], []), 0)
+                peer.send(_KEEPALIVE, 0)

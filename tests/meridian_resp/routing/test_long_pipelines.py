@@ -111,3 +111,23 @@ async def test_a_long_script_of_the_sender_does_not_count_towards_the_timeout(
             assert "did not answer within 500 ms" in replies[0]
         else:
             assert replies == ["job", 0, None]
+
+
+@pytest.mark.parametrize(("busy_s", "is_answered"), [(3, True), (6, False)])
+async def test_a_reply_waits_longer_for_busy_followers(
+    autojump_clock: MockClock, busy_s: int, is_answered: bool
+) -> None:
+    """All followers are busy at the same time when they apply a large entry."""
+    async with joined() as servers, trio.open_nursery() as nursery:
+        client = servers.connect(1)
+        await client.ask(f"SET {KEY} 0")
+        for number in (2, 3):
+            nursery.start_soon(servers.pause, number, busy_s)
+        await trio.sleep(0.01)
+        client.send(f"INCR {KEY}")
+        for _ in range(busy_s * 10):
+            await trio.sleep(0.1)
+            for number in (2, 3):
+                servers[number].serving.keep_alive()
+        (reply,) = await client.replies(1)
+        assert reply == 1 if is_answered else "NOQUORUM needed 2 of 3" in reply
