@@ -28,7 +28,7 @@ class Link:
     """The peer declines only because its snapshots have failed, so it could lead."""
 
     busy_at: float = float("-inf")
-    """When the peer last sent a keepalive from within a long tick."""
+    """When the peer last sent a keepalive during a long tick, or a long message of this node."""
 
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0

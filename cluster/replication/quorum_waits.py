@@ -124,7 +124,7 @@ def _unmet(state: NodeState, wait: Wait, lost: Collection[Group]) -> list[tuple[
 
 
 def _awaits_busy_peer(state: NodeState, wait: Wait) -> bool:
-    """Whether a reply gets more time, because a voter will answer after its long tick."""
+    """Whether a reply gets more time, because a voter is busy and will answer later."""
     timeout_s = state.options.quorum_timeout_s
     return state.now < wait.since + timeout_s * state.options.busy_timeouts_max and any(
         link.acked < wait.tick and state.now < link.busy_at + timeout_s

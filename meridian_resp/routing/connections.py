@@ -43,7 +43,7 @@ _LINK_BYTES_MAX: Final = 4 << 20
 _ASK_INTERVAL_S: Final = 0.1
 #: A connection that is silent for this long is replaced. TCP would take longer to recover.
 _SILENCE_S: Final = 10.0
-#: Only a node in a long tick sends an empty message.
+#: Only a busy node sends an empty message: in a long tick, or while it receives a long message.
 _KEEPALIVE: Final = TickMessage([], [], [])
 
 
@@ -261,7 +261,10 @@ class Connections:
             logger.warning("Node %s has sent a malformed message: %s", link.node, error)
             self.drop(connection, "malformed message", now)
             return None
-        if not message.replication and part.is_last and message == _KEEPALIVE:
+        if not part.is_last:
+            if not connection.queued_bytes:
+                connection.send(_KEEPALIVE, 0)
+        elif not message.replication and message == _KEEPALIVE:
             connection.replication.busy_at = now
         return connection, message
 

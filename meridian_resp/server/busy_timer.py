@@ -34,13 +34,20 @@ class BusyTimer:
     Args:
         work: must not raise, and may change only the state of the `guarded` modules.
         guarded: prefixes of the names of modules. No call is made while their code is running.
+        callbacks: likewise, the modules that guarded code calls only while its state is whole.
     """
 
     def __init__(
-        self, work: Callable[[], None], guarded: tuple[str, ...], monotonic: Callable[[], float]
+        self,
+        work: Callable[[], None],
+        guarded: tuple[str, ...],
+        monotonic: Callable[[], float],
+        *,
+        callbacks: tuple[str, ...] = (),
     ) -> None:
         self._work = work
         self._guarded = (*guarded, __name__)
+        self._callbacks = callbacks
         self._monotonic = monotonic
         self._reset_at = math.inf
 
@@ -67,9 +74,11 @@ class BusyTimer:
     def _interrupt(self, number: int, frame: FrameType | None) -> None:
         if not 0 <= self._monotonic() - self._reset_at < TICK_MAX_S:
             return
-        depth = 0
+        depth, is_in_callback = 0, False
         while frame is not None:
-            if frame.f_globals.get("__name__", "").startswith(self._guarded):
+            module = frame.f_globals.get("__name__", "")
+            is_in_callback |= module.startswith(self._callbacks)
+            if module.startswith(self._guarded) and not is_in_callback:
                 return
             frame, depth = frame.f_back, depth + 1
         if depth <= _DEPTH_MAX:

@@ -164,7 +164,9 @@ class ClusterServing:
         #: this process is assumed to have been paused.
         self._due_at = math.inf
         self._kept_alive_at = -math.inf
-        self.busy_timer = BusyTimer(self.keep_alive, _SENDING_MODULES, monotonic)
+        self.busy_timer = BusyTimer(
+            self.keep_alive, _SENDING_MODULES, monotonic, callbacks=("cluster.replication.",)
+        )
         settings.on_change("cluster-require-full-coverage", self._take_coverage)
         settings.on_change("consistency-default", self._take_default_level)
         parts.port.attach(self)

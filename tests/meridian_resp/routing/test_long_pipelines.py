@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from cluster.replication import sender
 from meridian_resp.config.choices import AppendFsync
-from meridian_resp.routing import forwarding
+from meridian_resp.routing import connections, forwarding
 from meridian_resp.session.session import Session
 from tests.harness.joined_servers import KEYS, joined
 
@@ -131,3 +131,15 @@ async def test_a_reply_waits_longer_for_busy_followers(
                 servers[number].serving.keep_alive()
         (reply,) = await client.replies(1)
         assert reply == 1 if is_answered else "NOQUORUM needed 2 of 3" in reply
+
+
+async def test_a_reply_waits_longer_for_followers_that_receive_a_long_entry(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connections, "PART_BYTES", 70_000)
+    monkeypatch.setattr(connections, "_LINK_BYTES_MAX", 70_000)
+    async with joined() as servers:
+        client = servers.connect(1)
+        await client.ask(f"SET {KEY} 0")
+        servers.latency = lambda: 0.2
+        assert await client.ask(f"SET {KEY} {'v' * 700_000}") == "OK"

@@ -26,6 +26,16 @@ def test_guarded_code_is_not_interrupted() -> None:
         assert not calls
 
 
+def test_a_callback_of_guarded_code_is_interrupted() -> None:
+    calls: list[None] = []
+    timer = BusyTimer(
+        lambda: calls.append(None), ("_pytest.",), time.monotonic, callbacks=(__name__,)
+    )
+    with timer.running():
+        signal.raise_signal(signal.SIGVTALRM)
+        assert calls
+
+
 @pytest.mark.parametrize("has_ticked", [False, True])
 def test_an_endless_tick_is_no_longer_interrupted(has_ticked: bool) -> None:
     calls: list[None] = []
