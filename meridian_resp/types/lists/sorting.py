@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import groupby
-from typing import TYPE_CHECKING, Final
+import heapq
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby, islice
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import attrs
 
@@ -34,6 +35,10 @@ if TYPE_CHECKING:
 
 #: Options of SORT with the number of their values.
 VALUES: Final = {b"LIMIT": 2, b"GET": 1, b"BY": 1, b"STORE": 1}
+#: Elements per call of `sorted`. 300,000 take 0.8 s, in which a cluster node sends no keepalives.
+_RUN_ELEMENTS: Final = 20_000
+
+_Item = TypeVar("_Item")
 
 
 def _destination(arguments: list[bytes]) -> list[int]:
@@ -261,12 +266,23 @@ def _sorted_elements(
     elements = _elements(value)
     keys = elements if by is None else _weights(context, by, elements)
     if is_text:
-        pairs = sorted(zip(keys, elements, strict=True), key=_text_order, reverse=backwards)
+        pairs = _sorted(zip(keys, elements, strict=True), _text_order, backwards=backwards)
         if request.is_replayed:
             _check_ties(context, pairs, request)
         return [element for _, element in pairs]
-    scored = sorted(zip(_numbers(keys), elements, strict=True), reverse=backwards)
+    scored = _sorted(zip(_numbers(keys), elements, strict=True), None, backwards=backwards)
     return [element for _, element in scored]
+
+
+def _sorted(
+    items: Iterator[_Item], key: Callable[[_Item], Any] | None, *, backwards: bool
+) -> list[_Item]:
+    """Like `sorted`, and also stable."""
+    order: dict[str, Any] = {"key": key, "reverse": backwards}
+    runs = []
+    while run := sorted(islice(items, _RUN_ELEMENTS), **order):
+        runs.append(run)
+    return runs[0] if len(runs) == 1 else list(heapq.merge(*runs, **order))
 
 
 def _check_ties(
