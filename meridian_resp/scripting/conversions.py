@@ -20,6 +20,8 @@ _LINE_END: Final = b"\r\n"
 #: Finds elements other than bulk strings, integers and arrays, and strings that look like them.
 _OTHER_TYPES: Final = re.compile(rb"\n[-+,#_%~(=|>]")
 _EXACT_MAX: Final = 10**17
+#: A longer array is passed as a generator, so that a cluster node can send keepalives meanwhile.
+_ITEMS_AT_ONCE_MAX: Final = 20_000
 # These are upper bounds for the memory in Lua 5.1, whose tables double when they grow.
 #: A string without its content, including its slots in an array and in the string table.
 STRING_BYTES: Final = 90
@@ -78,12 +80,11 @@ def estimate_memory(reply: bytes, available: int) -> int:
 def _array(items: Any, make_table: MakeTable) -> object:
     if items is None:
         return False
-    return make_table(
-        [
-            False if item is None else _array(item, make_table) if item.__class__ is list else item
-            for item in items
-        ]
-    )
+    values = [
+        False if item is None else _array(item, make_table) if item.__class__ is list else item
+        for item in items
+    ]
+    return make_table(values if len(values) <= _ITEMS_AT_ONCE_MAX else (one for one in values))
 
 
 class _Replies:
