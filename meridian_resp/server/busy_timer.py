@@ -3,8 +3,8 @@
 A command with 300,000 arguments takes seconds, spread over the loops of many modules: to parse,
 execute, encode, append and apply it. A signal interrupts them all, at no cost per element.
 
-The timer counts CPU time. So a node that waits for a broken disk stays silent, and is replaced.
-Python runs the handler in the main thread, between two bytecodes, but never within C code.
+Only the CPU time of the main thread counts. So a node that waits for a broken disk stays silent,
+and is replaced. Python runs the handler in that thread between two bytecodes, never in C code.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 #: CPU time without a tick before the first signal, and between two signals.
 _INTERVAL_S: Final = 0.03
+#: The timer counts all threads. The main thread must have used this much since the last signal.
+_OWN_TIME_MIN_S: Final = _INTERVAL_S / 10
 #: The timer is reset at most this often, which saves a system call in most ticks.
 _RESET_AFTER_S: Final = 0.01
 #: A tick that takes longer is assumed to be an endless loop, and is no longer interrupted.
@@ -34,7 +36,8 @@ class BusyTimer:
     Args:
         work: must not raise, and may change only the state of the `guarded` modules.
         guarded: prefixes of the names of modules. No call is made while their code is running.
-        callbacks: likewise, the modules that guarded code calls only while its state is whole.
+        thread_time: returns the CPU time of the calling thread in seconds.
+        callbacks: prefixes of the modules that guarded code calls only while its state is whole.
     """
 
     def __init__(
@@ -42,6 +45,7 @@ class BusyTimer:
         work: Callable[[], None],
         guarded: tuple[str, ...],
         monotonic: Callable[[], float],
+        thread_time: Callable[[], float],
         *,
         callbacks: tuple[str, ...] = (),
     ) -> None:
@@ -49,7 +53,9 @@ class BusyTimer:
         self._guarded = (*guarded, __name__)
         self._callbacks = callbacks
         self._monotonic = monotonic
+        self._thread_time = thread_time
         self._reset_at = math.inf
+        self._used_s = 0.0
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -72,6 +78,9 @@ class BusyTimer:
             signal.setitimer(signal.ITIMER_VIRTUAL, _INTERVAL_S, _INTERVAL_S)
 
     def _interrupt(self, number: int, frame: FrameType | None) -> None:
+        before_s, self._used_s = self._used_s, self._thread_time()
+        if self._used_s - before_s < _OWN_TIME_MIN_S:
+            return
         if not 0 <= self._monotonic() - self._reset_at < TICK_MAX_S:
             return
         depth, is_in_callback = 0, False

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 import math
+import time
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -165,7 +166,11 @@ class ClusterServing:
         self._due_at = math.inf
         self._kept_alive_at = -math.inf
         self.busy_timer = BusyTimer(
-            self.keep_alive, _SENDING_MODULES, monotonic, callbacks=("cluster.replication.",)
+            self.keep_alive,
+            _SENDING_MODULES,
+            monotonic,
+            time.thread_time,
+            callbacks=("cluster.replication.",),
         )
         settings.on_change("cluster-require-full-coverage", self._take_coverage)
         settings.on_change("consistency-default", self._take_default_level)
