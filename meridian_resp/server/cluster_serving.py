@@ -30,6 +30,7 @@ from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
 from meridian_resp.server.busy_timer import BusyTimer
+from meridian_resp.server.faults import report_fault
 from meridian_resp.server.replication_health import ReplicationHealth
 from meridian_resp.session.cluster_port import is_outside
 
@@ -316,8 +317,11 @@ class ClusterServing:
         if now < max(self._due_at, self._kept_alive_at) + _CHECK_S:
             return
         self._kept_alive_at = now
-        self.connections.keep_alive()
-        self._peers.fill_buffers()
+        try:
+            self.connections.keep_alive()
+            self._peers.fill_buffers()
+        except MemoryError as failure:  # a link may have lost frames, so the process must end
+            report_fault(failure, "a keepalive")
 
     # --- running and stopping ---
 

@@ -143,3 +143,18 @@ async def test_a_reply_waits_longer_for_followers_that_receive_a_long_entry(
         await client.ask(f"SET {KEY} 0")
         servers.latency = lambda: 0.2
         assert await client.ask(f"SET {KEY} {'v' * 700_000}") == "OK"
+
+
+async def test_a_failed_allocation_during_a_keepalive_ends_the_process(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The link may have lost frames, and the interrupted code could swallow the exception."""
+
+    def fail() -> None:
+        raise MemoryError
+
+    async with joined() as servers:
+        monkeypatch.setattr(servers[1].serving.connections, "keep_alive", fail)
+        autojump_clock.jump(1)
+        with pytest.raises(pytest.fail.Exception, match="the server ends: it is out of memory"):
+            servers[1].serving.keep_alive()
