@@ -70,18 +70,32 @@ def test_sources_that_change_meanwhile(name: str, seed: int) -> None:
     assert not server.node.keyspace.jobs.by_name
 
 
-def test_a_client_that_leaves_ends_the_work() -> None:
+@pytest.mark.parametrize(
+    ("command", "is_killed", "is_finished"),
+    [
+        ("ZUNION 1 a", False, False),
+        ("ZUNIONSTORE result 1 a", False, True),
+        ("ZUNIONSTORE result 1 a", True, False),
+    ],
+)
+def test_only_a_write_is_finished_for_a_client_that_has_left(
+    command: str, is_killed: bool, is_finished: bool
+) -> None:
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
     pairs = [item for n in range(MEMBERS) for item in (n, f"m{n}")]
     server.ask(client, request("ZADD", "a", *pairs))
-    client.send(request("ZUNIONSTORE", "result", 1, "a"))
+    client.send(request(*command.split()))
     server.tick()
     assert server.node.keyspace.jobs.by_name
-    client.reset()
+    if is_killed:
+        other.send(request("CLIENT", "KILL", "TYPE", "normal"))
+    else:
+        client.reset()
     server.step()
-    assert not server.node.keyspace.jobs.by_name
-    assert server.ask(other, "EXISTS result") == b":0\r\n"
+    other.take()
+    assert client.is_closed and not server.node.keyspace.jobs.by_name
+    assert server.ask(other, "EXISTS result") == b":%d\r\n" % is_finished
 
 
 def test_a_source_that_becomes_a_list() -> None:
