@@ -546,7 +546,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "redis_version of the server",
         "redis_version 7.4.0, and its own version in meridian_version. Commands that 7.0 has "
         "reply as in 7.0: XINFO has no `inactive` and `active-time`, scores have up to 17 digits, "
-        "small lists and sets are not `listpack`, and scripts have no `os.clock`",
+        "small lists and sets are not `listpack`, and scripts have no `os.clock`. But SSCAN "
+        "returns a small set in one call, as in 7.2",
         "Clients use field expiry and client-side caching only if the version is at least 7.4.",
     ),
     KnownDifference(

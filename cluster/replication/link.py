@@ -28,7 +28,7 @@ class Link:
     """The peer declines only because its snapshots have failed, so it could lead."""
 
     busy_at: float = float("-inf")
-    """When the peer last sent a keepalive during a long tick, or a long message of this node."""
+    """When the peer last sent a keepalive: in a long tick, or while receiving a long message."""
 
     # The newest local ticks that the peer has acknowledged.
     acked: int = 0

@@ -70,8 +70,8 @@ _NO_SAMPLES = "eviction uses neither samples nor access counters; see maxmemory-
 _ALWAYS_LOGGED = "every write is logged; appendfsync says when the log is fsynced"
 _FREED_IN_SLICES = "values are always freed in small slices"
 _ENCODING = (
-    "Meridian has its own encodings. The option changes only the reply of OBJECT ENCODING, and "
-    "whether a scan returns a collection whole"
+    "Meridian has its own encodings, so storage does not change. OBJECT ENCODING and scans of "
+    "small collections still follow the option"
 )
 _ENCODING_UNUSED = "Meridian has its own encodings"
 
@@ -615,11 +615,11 @@ class Parameters(StorageParameters):
     )
     set_max_listpack_entries: int = integer(
         "set-max-listpack-entries", 128, 0, INT64_MAX, Section.ENCODINGS,
-        "Number of members up to which SSCAN returns a set in the cache whole.",
+        "Maximum number of members of a cached set that SSCAN returns in one call.",
     )
     set_max_listpack_value_bytes: int = row(
         "set-max-listpack-value", MemoryType(0, INT64_MAX), 64, Section.ENCODINGS,
-        "Size of a member up to which SSCAN returns a set in the cache whole.",
+        "Maximum size of the members of a cached set that SSCAN returns in one call.",
     )
     zset_max_listpack_entries: int = integer(
         "zset-max-listpack-entries", 128, 0, INT64_MAX, Section.ENCODINGS,

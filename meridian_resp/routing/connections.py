@@ -283,7 +283,7 @@ class Connections:
             self.drop(peer, "more than peer-queue-max waits to be sent", now)
 
     def keep_alive(self) -> None:
-        """Queues a keepalive for each peer, or more of the messages that it could not overtake.
+        """Queues a keepalive for each peer. If messages are queued, sends more of them instead.
 
         Drops no connection, because the replication core may be running. `send` does that later.
         """

@@ -301,7 +301,7 @@ class Forwarding:
         if request is None:
             return False
         if not (refusal or session.is_closing):
-            # The message may not have left yet, and the leader must still try the command once.
+            # A message that is still queued must get no refusal, so that the leader tries it once.
             request.message = replace(request.message)
         request.message.refusal = refusal
         request.since = self._monotonic()
@@ -395,7 +395,7 @@ class Forwarding:
     def excuse_pause(self, seconds: float, now: float) -> None:
         """Extends the timeouts of sent requests by a pause in which this node read no replies."""
         for request in self._in_flight.values():
-            # The timeout of a blocking command goes on.
+            # The timeout of a blocking command keeps running.
             if request.blocking is None or request.message.refusal is not None:
                 request.since = min(request.since + seconds, now)
 

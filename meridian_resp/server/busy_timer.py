@@ -3,8 +3,8 @@
 A command with 300,000 arguments takes seconds, spread over the loops of many modules: to parse,
 execute, encode, append and apply it. A signal interrupts them all, at no cost per element.
 
-Only the CPU time of the main thread counts. So a node that waits for a broken disk stays silent,
-and is replaced. Python runs the handler in that thread between two bytecodes, never in C code.
+The handler does nothing unless the main thread has used CPU time. So a node that waits for a
+broken disk stays silent, and is replaced. A long call of C code usually delays the handler.
 """
 
 from __future__ import annotations

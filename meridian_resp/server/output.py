@@ -76,10 +76,11 @@ class Output:
         self.mark_dirty(session)
 
     def hang_up(self, session: Session, reason: str) -> None:
-        """Closes a session whose client has left, but only after its received commands have run.
+        """Closes a session whose client has left, but only after its parsed commands have run.
 
         Redis runs all commands of a read before it notices that the client has left. Their
         replies are dropped. The socket is not watched meanwhile, because it is always ready.
+        `Session.unparsed` is dropped.
         """
         if session.is_closing or not (session.backlog or session.must_finish):
             self.close_later(session, reason)

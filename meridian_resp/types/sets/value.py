@@ -147,7 +147,7 @@ class Set(Collection):
         return "intset" if is_intset else "hashtable"
 
     def is_small(self, settings: Settings) -> bool:
-        """Returns whether Redis 7.2 would store the set as an intset or a listpack."""
+        """Returns whether SSCAN returns the set in one call."""
         return self.encoding(settings) == "intset" or (
             self._count_peak <= settings.set_max_listpack_entries
             and all(len(one) <= settings.set_max_listpack_value_bytes for one in self.members)
