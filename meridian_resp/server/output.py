@@ -76,13 +76,12 @@ class Output:
         self.mark_dirty(session)
 
     def hang_up(self, session: Session, reason: str) -> None:
-        """Closes a session whose client has left, but only after its parsed commands have run.
+        """Closes a session whose client has left, but only after its received commands have run.
 
         Redis runs all commands of a read before it notices that the client has left. Their
-        replies are dropped. The socket is not watched meanwhile, because it is always ready.
-        `Session.unparsed` is dropped.
+        replies are dropped. The socket is not watched while they wait, because it is always ready.
         """
-        if session.is_closing or not (session.backlog or session.must_finish):
+        if session.is_closing or not (session.backlog or session.must_finish or session.unparsed):
             self.close_later(session, reason)
         elif not session.has_hung_up:
             session.has_hung_up, session.close_reason = True, reason
@@ -99,10 +98,11 @@ class Output:
         if session.is_blocked or session.is_closing:
             self.close_later(session, session.close_reason)
         elif not (session.backlog or session.is_busy or session.is_parked):
-            if session.reply_mode is not ReplyMode.OFF:
+            # Without replies no send fails, so Redis reads to the end of the input.
+            if not session.unparsed and session.reply_mode is not ReplyMode.OFF:
                 self.close_later(session, session.close_reason)
             elif self.may_run(session):
-                # Without replies no send fails, so Redis reads to the end of the input.
+                # The socket's next event brings more input, and the next send fails again.
                 session.has_hung_up, session.is_reading = False, True
                 self._io.register(session.fd, READABLE)
 

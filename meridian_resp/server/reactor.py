@@ -236,7 +236,7 @@ class Reactor:
                 session.last_active_s = self._turns.started_s
                 self._output.send_waiting(session)
                 self._turns.queue_to_run(session)
-                if event == WRITABLE and not session.unparsed:
+                if session.has_hung_up or (event == WRITABLE and not session.unparsed):
                     continue
             is_held = session.must_finish if event & HANGUP else not session.is_reading
             if is_held or session.backlog or session.is_closing:
@@ -307,7 +307,7 @@ class Reactor:
         except BlockingIOError:
             return
         except OSError as failure:
-            self._output.close_later(session, f"read failed: {failure.strerror}")
+            self._output.hang_up(session, f"read failed: {failure.strerror}")
             return
         session.unparsed += data
         session.last_active_s = self._turns.started_s

@@ -71,6 +71,24 @@ async def test_received_commands_run_after_a_reset(
     assert await servers.ask(1, f"RPUSH {A} job", f"LLEN {A}") == 1
 
 
+@pytest.mark.parametrize("number", [1, 2, 4])
+async def test_input_that_was_read_ahead_runs_after_a_reset(
+    servers: JoinedServers, number: int, autojump_clock: Clock
+) -> None:
+    servers.latency = lambda: 0.01
+    await servers.ask(1, f"SET {B} {'v' * 20_000}")
+    client = servers.connect(number)
+    client.socket.connection.buffer_bytes = 1 << 16
+    client.send(*[f"GET {B}", f"ECHO {'v' * 2000}", f"INCR {C}"] * 400)
+    await trio.sleep(2)
+    assert not client.socket.connection.inbound
+    assert int(await servers.ask(1, f"GET {C}")) < 400
+    client.socket.reset()
+    await trio.sleep(5)
+    assert client.socket.is_closed
+    assert await servers.ask(1, f"GET {C}") == "400"
+
+
 async def test_a_pop_is_forwarded_although_the_input_ends_in_its_tick(
     servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -105,6 +105,21 @@ def test_input_that_was_read_ahead_runs_before_the_end_of_the_stream() -> None:
     assert server.ask(server.connect(), "EXISTS last") == b":1\r\n"
 
 
+@pytest.mark.parametrize("count", [150, 400])
+@pytest.mark.parametrize("end", [b"", b"*3\r\n$3\r\nSET", line("BLPOP list 0") + line("INCR n")])
+def test_input_that_was_read_ahead_runs_after_a_reset(count: int, end: bytes) -> None:
+    """A client that closes its socket without reading the replies causes a reset."""
+    server, client = with_big_value()
+    client.send((request("ECHO", b"v" * 10_000) + line("INCR n")) * count + end)
+    server.step()
+    assert server.session(client).unparsed
+    client.reset()
+    server.step()
+    assert client.is_closed
+    replies = server.ask(server.connect(), "GET n", "RPUSH list a", "LLEN list")
+    assert replies == b"$3\r\n%d\r\n:1\r\n:1\r\n" % count
+
+
 def test_reading_ahead_begins_after_a_blocking_command() -> None:
     server, client = with_big_value()
     client.send(line("BLMPOP 0 1 list LEFT COUNT 20"))
