@@ -2,10 +2,14 @@
 
 Libraries have an interpreter of their own, so SCRIPT FLUSH and failed scripts do not reset their
 local variables. They are compiled on first use, and again when that interpreter is replaced.
+
+A stored library may no longer load, for example after an upgrade. It then has no functions. No
+other library can be added meanwhile, because the names of their functions could be the same.
 """
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Mapping
 from typing import Final
@@ -18,6 +22,8 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import CompileError, Failure, Interpreter
 from meridian_resp.scripting.scripts import FLAGS, Script, ScriptFlag, Scripts
+
+logger = logging.getLogger(__name__)
 
 #: The code of each library by name. Never changed in place.
 Sources = Mapping[str, bytes]
@@ -45,6 +51,8 @@ class Catalog:
         #: The functions of `_sources` by name in lower case.
         self._by_name: dict[bytes, Script] = {}
         self._sources: Sources | None = None
+        #: The error of each library of `_sources` that does not load, by name.
+        self.failures: dict[str, str] = {}
 
     @property
     def memory_bytes(self) -> int:
@@ -55,7 +63,9 @@ class Catalog:
         if self._scripts.running is None or not self._scripts.running.script.is_function:
             self._drop_if_exhausted()
             if sources is not self._sources:
-                self._by_name, self._sources = self._index(sources), sources
+                self.failures = self._compile_stored(sources)
+                loaded = {name: sources[name] for name in sources if name not in self.failures}
+                self._by_name, self._sources = self._index(loaded), sources
                 self._keep_only(sources)
         return self._by_name
 
@@ -95,6 +105,29 @@ class Catalog:
         """Runs a function that `functions` has just returned."""
         assert self._interpreter is not None
         return self._scripts.run(self._interpreter, function, command, key_count, is_read_only)
+
+    def _compile_stored(self, sources: Sources) -> dict[str, str]:
+        """Compiles all libraries that load; returns the errors of the others by name."""
+        failures: dict[str, str] = {}
+        is_fresh = self._interpreter is None
+        while missing := [
+            name
+            for name, code in sources.items()
+            if code not in self._by_code and name not in failures
+        ]:
+            for name in missing:
+                try:
+                    self.functions_in(sources[name])
+                except CommandError as failure:
+                    self._drop_if_exhausted()
+                    # Replaced libraries, or the variables of others, may have taken the memory.
+                    if is_fresh or self._interpreter is not None:
+                        failures[name] = failure.text.removeprefix("ERR ")
+                        logger.warning("%s", failures[name])
+                    if self._interpreter is None:
+                        is_fresh = True
+                        break
+        return failures
 
     def _index(self, sources: Sources) -> dict[bytes, Script]:
         by_name: dict[bytes, Script] = {}

@@ -54,7 +54,9 @@ class FunctionLibraries:
         function = self.catalog.functions(self.store.sources()).get(command[1].lower())
         if function is None:
             self.store.all_sources()  # it may be on its way to the map
-            raise CommandError("ERR Function not found")
+            # The functions of a library that does not load are unknown.
+            reasons = list(self.catalog.failures.values())[:1]
+            raise CommandError(". ".join(["ERR Function not found", *reasons]))
         count = parse_int64(command[2])
         if count is None:
             raise CommandError("ERR Bad number of keys provided")
@@ -132,9 +134,12 @@ class FunctionLibraries:
 
     def describe(self, matches: Matcher | None, *, with_code: bool) -> Reply:
         described: list[Reply] = []
-        for name, code in self.store.sources().items():
+        sources = self.store.sources()
+        self.catalog.functions(sources)
+        for name, code in sources.items():
             if matches is None or matches(name.lower().encode()):
-                functions = Array([_describe(one) for one in self.catalog.functions_in(code)])
+                found = [] if name in self.catalog.failures else self.catalog.functions_in(code)
+                functions = Array([_describe(one) for one in found])
                 more = {"library_code": bulk(code)} if with_code else {}
                 described.append(
                     _map(library_name=text(name), engine=text("LUA"), functions=functions, **more)

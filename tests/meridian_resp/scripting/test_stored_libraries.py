@@ -61,23 +61,51 @@ def test_a_change_that_cannot_be_logged_is_undone() -> None:
     assert server.ask(server.connect(), "FCALL f 0") == b":1\r\n"
 
 
-def test_a_stored_library_that_no_longer_loads_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("step", [1, -1], ids=["last", "first"])
+def test_a_stored_library_that_no_longer_loads_fails_alone(
+    monkeypatch: pytest.MonkeyPatch, step: int
+) -> None:
     """A lower memory limit stands for an upgrade with stricter rules."""
     files = CrashableFileSystem()
     server = SimulatedServer(files=files).open()
-    large = """#!lua name=large
-        local text = 'x'
-        for i = 1, 22 do text = text .. text end
-        redis.register_function('g', function() return #text end)"""
-    server.ask(server.connect(), load(1), request("FUNCTION", "LOAD", large))
+    counter = """#!lua name=counter
+        local calls = 0
+        redis.register_function('count', function() calls = calls + 1 return calls end)"""
+    loads = [request("FUNCTION", "LOAD", code) for code in (counter, library_of("large", 22))]
+    server.ask(server.connect(), *loads[::step])
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2 << 20)
     again = SimulatedServer(files=files.process_clone()).open()
     client = again.connect()
-    reply = again.ask(client, "FCALL f 0")
-    assert reply.startswith(b"-ERR The stored library 'large' does not load")
+    assert again.ask(client, "FCALL count 0") == b":1\r\n"
+    reply = again.ask(client, "FCALL large 0")
+    assert reply.startswith(b"-ERR Function not found. The stored library 'large' does not load")
     assert b"FUNCTION DELETE" in reply
     assert b"memory limit" in reply
-    assert again.ask(client, "FUNCTION DELETE large", "FCALL f 0") == b"+OK\r\n:1\r\n"
+    assert b"text .. text" in again.ask(client, "FUNCTION LIST WITHCODE")
+    assert b"functions_count\r\n:1\r\n" in again.ask(client, "FUNCTION STATS")
+    assert again.ask(client, "FCALL count 0") == b":2\r\n"
+    assert again.ask(client, load(1)).startswith(b"-ERR The stored library 'large' does not load")
+    assert again.ask(client, "FCALL count 0").startswith(b":")
+    assert again.ask(client, "FUNCTION DELETE large", "FCALL large 0") == b"+OK\r\n" + NOT_FOUND
+
+
+def test_a_library_loads_again_when_another_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = CrashableFileSystem()
+    server = SimulatedServer(files=files).open()
+    for name in "ab":
+        server.ask(server.connect(), request("FUNCTION", "LOAD", library_of(name, 22)))
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 12 << 20)
+    again = SimulatedServer(files=files.process_clone()).open()
+    client = again.connect()
+    assert b"'b' does not load" in again.ask(client, "FCALL b 0")
+    assert again.ask(client, "FUNCTION DELETE a", "FCALL b 0") == b"+OK\r\n:4194304\r\n"
+
+
+def library_of(name: str, doublings: int) -> str:
+    return f"""#!lua name={name}
+        local text = '{name[0]}'
+        for i = 1, {doublings} do text = text .. text end
+        redis.register_function('{name}', function() return #text end)"""
 
 
 def test_the_size_of_all_libraries_is_limited() -> None:
