@@ -13,6 +13,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from meridian_resp.server.conditions import Conditions
     from meridian_resp.server.io import Io
     from meridian_resp.server.output import Output
@@ -32,6 +34,8 @@ class BusyServing:
         self._turns = turns
         self.output = output
         self._conditions = conditions
+        #: Called whenever clients are served, for input that does not come through the reactor.
+        self.pollers: list[Callable[[], None]] = []
 
     def serve(self, client: Session) -> None:
         """Serves all clients except the one whose script is running."""
@@ -55,6 +59,8 @@ class BusyServing:
         finally:
             client.is_dirty = was_dirty
             output.dirty = earlier
+        for poll in self.pollers:
+            poll()
 
     def _take_received(self, client: Session) -> None:
         """Runs the commands of all clients except the one whose script is running.

@@ -280,9 +280,9 @@ class Node:
 
     def _build_scripts(self, rng: random.Random) -> None:
         """Creates the parts that run scripts, and that serve other clients in the meantime."""
-        busy = BusyServing(self.io, self.reactor, self.turns, self.output, self.conditions)
+        self.busy = BusyServing(self.io, self.reactor, self.turns, self.output, self.conditions)
         calls = ScriptCalls(
-            self.context, self.runnables, self.dispatcher, self.conditions, busy, self._router
+            self.context, self.runnables, self.dispatcher, self.conditions, self.busy, self._router
         )
         keep_alive = None if self.serving is None else self.serving.keep_alive
         self.scripts = Scripts(

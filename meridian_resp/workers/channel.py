@@ -10,7 +10,6 @@ import enum
 import pickle
 import socket
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -18,8 +17,10 @@ import trio
 
 from cluster.slots import SlotSet
 from meridian_resp.config.settings import Settings
+from storage.wakeup import Wakeup
 
 _LENGTH_BYTES: Final = 8
+_READ_BYTES: Final = 1 << 16
 
 
 class State(enum.Enum):
@@ -45,7 +46,7 @@ class Start(msgspec.Struct, tag=True):
 
 
 class Stop(msgspec.Struct, tag=True):
-    """Asks a worker to stop as after SIGTERM."""
+    """Asks a worker to stop. A script that exceeds `busy-reply-threshold` is undone."""
 
 
 class Report(msgspec.Struct, tag=True):
@@ -144,37 +145,69 @@ def read_start(end: socket.socket) -> Start | None:
 
 
 class Channel:
-    """One end of the socket pair. Its users limit the number of unanswered messages."""
+    """One end of the socket pair. Its users limit the number of unanswered messages.
+
+    Its tasks hold no data while they wait, so `flush` and `receive` also work within a tick.
+    """
 
     def __init__(self, end: socket.socket) -> None:
-        self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
-        self._queue, self._queued = trio.open_memory_channel[bytes](float("inf"))
+        end.setblocking(False)
+        self._end = end
+        self._input, self._output = bytearray(), bytearray()
+        self._queued = Wakeup()
+        self._is_closed = False
 
     @property
     def is_idle(self) -> bool:
-        return not self._queue.statistics().current_buffer_used
+        return not self._output
 
     def send(self, message: Message) -> None:
         data = msgspec.msgpack.encode(message)
-        self._queue.send_nowait(len(data).to_bytes(_LENGTH_BYTES) + data)
+        self._output += len(data).to_bytes(_LENGTH_BYTES) + data
+        self._queued.ring()
+
+    def flush(self) -> None:
+        """Sends as much as the socket takes."""
+        try:
+            if self._output:
+                del self._output[: self._end.send(self._output)]
+        except BlockingIOError:
+            pass
+        except OSError:  # the other end is closed
+            self._output.clear()
+
+    def receive(self, on_message: Callable[[Message], None]) -> None:
+        """Reads the socket once, and passes on the complete messages."""
+        try:
+            data = self._end.recv(_READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        self._is_closed |= not data
+        self._input += data
+        while (end := _end_of_first(self._input)) <= len(self._input):
+            message = _decode(self._input[_LENGTH_BYTES:end])
+            del self._input[:end]
+            on_message(message)
 
     async def run(self, on_message: Callable[[Message], None]) -> None:
         """Sends and receives messages, in order, until the other end is closed."""
-        buffer = bytearray()
-        async with self._stream, trio.open_nursery() as nursery:
-            nursery.start_soon(self._write)
-            with suppress(trio.BrokenResourceError):
-                async for data in self._stream:
-                    buffer += data
-                    while (end := _end_of_first(buffer)) <= len(buffer):
-                        on_message(_decode(buffer[_LENGTH_BYTES:end]))
-                        del buffer[:end]
-            nursery.cancel_scope.cancel()
+        with self._end:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._write)
+                while not self._is_closed:
+                    await trio.lowlevel.wait_readable(self._end)
+                    self.receive(on_message)
+                nursery.cancel_scope.cancel()
 
     async def _write(self) -> None:
-        with suppress(trio.BrokenResourceError):
-            async for data in self._queued:
-                await self._stream.send_all(data)
+        while True:
+            self.flush()
+            if self._output:
+                await trio.lowlevel.wait_writable(self._end)
+            else:
+                await self._queued.wait()
 
 
 def _end_of_first(buffer: bytearray) -> int:

@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -151,6 +151,7 @@ class Worker:
         self._node, self._cluster = node, cluster
         self._channel = Channel(assignment.channel)
         self._state = State.LISTENING
+        self._must_stop = False
         self._calls: dict[int, _Call] = {}
         self._call_numbers = itertools.count(1)
         self._session = InternalSession(node.keyspace.databases[0], node.output, "main process")
@@ -165,7 +166,13 @@ class Worker:
         """Serves the main process until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_changes)
-            await self._channel.run(partial(self._on_message, nursery))
+            on_message = partial(self._on_message, nursery)
+            poll = partial(self._serve_during_script, on_message)
+            self._node.busy.pollers.append(poll)
+            try:
+                await self._channel.run(on_message)
+            finally:
+                self._node.busy.pollers.remove(poll)
 
     def report_stop(self) -> None:
         """Lets the other workers stop too."""
@@ -269,9 +276,17 @@ class Worker:
 
     # --- messages of the main process ---
 
+    def _serve_during_script(self, on_message: Callable[[Message], None]) -> None:
+        """Takes the place of the channel's tasks, which cannot run until the script ends."""
+        self._channel.receive(on_message)
+        self._channel.flush()
+        if self._must_stop:
+            self._node.scripts.abandon()
+
     def _on_message(self, nursery: trio.Nursery, message: Message) -> None:
         match message:
             case Stop():
+                self._must_stop = True
                 self._node.shutdown()
             case Results() if call := self._calls.get(message.call):
                 call.results = message

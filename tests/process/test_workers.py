@@ -23,6 +23,7 @@ from compat_tests.ports import free_port_range
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.cluster_processes import PATIENT, wait_until
 from tests.harness.server_process import PATIENCE_S, ServerProcess, Wire, launch, running
+from tests.harness.simulated_server import request
 from tests.tools.ctl.transfers import LIBRARY
 from tools.ctl.__main__ import main as ctl
 
@@ -427,6 +428,29 @@ def test_signals_and_a_hanging_worker(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("how", ["SHUTDOWN NOSAVE", "SIGTERM"])
+def test_a_stop_undoes_the_endless_script_of_any_worker(tmp_path: Path, how: str) -> None:
+    server = Server(tmp_path)
+    with server.running(2, "--busy-reply-threshold", "50") as main:
+        with server.client() as client, server.client(2) as own:
+            assert client.mset(KEYS)
+            key = own.randomkey()
+        endless = request("EVAL", "redis.call('set', KEYS[1], 'half') while true do end", 1, key)
+        with server.wire(2) as author:
+            author.send(endless, endless)
+            server.wait_logged("A script has been running")
+            if how == "SIGTERM":
+                main.process.terminate()
+            else:
+                with server.wire(1) as wire:
+                    wire.send(how)
+            assert b"the server is stopping" in author.reply()
+        assert main.wait_end() == 0
+    assert server.log.read_text().count("The log is synced and closed") == 2
+    with server.running(2):
+        server.check_keys()
+
+
 def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with running(server.directory) as single:
