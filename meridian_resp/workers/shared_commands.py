@@ -21,6 +21,7 @@ from meridian_resp.protocol.replies import OK, Reply, Verbatim, array, bulk, bul
 from meridian_resp.workers.channel import Results
 
 KEYSPACE_TITLE: Final = "# Keyspace"
+KILLS: Final = ("script|kill", "function|kill")
 _NO_CLIENT: Final = b"-ERR No such client\r\n"
 #: Subcommands of CLUSTER that neither change a particular node nor read its keys.
 _CLUSTER_VIEWS: Final = frozenset({
@@ -53,6 +54,7 @@ class Rule:
         needs_all: it fails if a worker is down. Other commands do not, because such a worker
             has no clients, and gets the current settings when it starts.
         may_be_partial: it succeeds even if a running worker does not answer in time.
+        is_kill: it succeeds if it does on one worker, and changes nothing where it fails.
     """
 
     join: Callable[[list[bytes]], Reply]
@@ -60,6 +62,7 @@ class Rule:
     is_change: bool = False
     needs_all: bool = False
     may_be_partial: bool = False
+    is_kill: bool = False
 
     def reply(self, results: Results) -> Reply:
         """Raises CommandError if the command has not succeeded on all workers."""
@@ -67,6 +70,11 @@ class Rule:
         failed = {n: one for n, one in results.replies.items() if one[:1] == b"-"}
         if self.join is _killed and len(failed) < len(replies):
             failed = {number: one for number, one in failed.items() if one != _NO_CLIENT}
+        if self.is_kill:
+            if OK in replies:
+                return OK
+            # The error of a worker that runs a script says what to do next.
+            failed = {n: one for n, one in failed.items() if one[:8] != b"-NOTBUSY"} or failed
         is_unanimous = len(failed) == len(replies) and len(set(replies)) == 1
         if results.down and self.needs_all:
             raise CommandError(f"UNKNOWN {worker_name(results.down[0])} is not running")
@@ -75,7 +83,8 @@ class Rule:
             raise CommandError(f"UNKNOWN {name} has not answered in time, and may follow later")
         for number, one in failed.items():
             text = one[1:-2].decode("utf-8", "replace")
-            raise CommandError(text if is_unanimous else f"UNKNOWN {worker_name(number)}: {text}")
+            is_plain = is_unanimous or self.is_kill
+            raise CommandError(text if is_plain else f"UNKNOWN {worker_name(number)}: {text}")
         if self.join is _information:
             doubts = results.is_miscounted, results.is_estimate, results.down, results.late
             return _information(replies, is_exact=not any(doubts))
@@ -204,6 +213,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("client|unblock", "latency|reset", "pubsub|numpat"), Rule(_sum)),
     **dict.fromkeys(("pubsub|channels", "pubsub|shardchannels"), Rule(_union)),
     **dict.fromkeys(("pubsub|numsub", "pubsub|shardnumsub"), Rule(_subscribers)),
+    **dict.fromkeys(KILLS, Rule(_first, is_kill=True)),
     "ft.config|set": _CHANGE,
     "client|kill": Rule(_killed),
     "client|list": Rule(_lines),

@@ -26,7 +26,7 @@ from meridian_resp.config.workers import (
     worker_name,
 )
 from meridian_resp.errors import CommandError
-from meridian_resp.protocol.replies import encode, error
+from meridian_resp.protocol.replies import OK, encode, error
 from meridian_resp.routing.replicas import count_stored_keys
 from meridian_resp.server.io import SocketListener
 from meridian_resp.session.outcomes import Later, Outcome, Slices, WaitForKeys
@@ -44,7 +44,7 @@ from meridian_resp.workers.channel import (
     read_start,
     unpack_settings,
 )
-from meridian_resp.workers.shared_commands import KEYSPACE_TITLE, RULES, is_for_one_worker
+from meridian_resp.workers.shared_commands import KEYSPACE_TITLE, KILLS, RULES, is_for_one_worker
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -65,9 +65,8 @@ _CLIENT_IDS: Final = 10**10
 #: How often the state is checked, before and after the worker is ready.
 _STARTING_S: Final = 0.05
 _READY_S: Final = 0.5
-_KILLS: Final = ("script|kill", "function|kill")
 #: May be refused on the shared port. SYNC would send only a part of the keys.
-_FOR_ONE: Final = ("monitor", "sync", "psync", "client|tracking", *_KILLS)
+_FOR_ONE: Final = ("monitor", "sync", "psync", "client|tracking")
 
 
 class _PassedClients(socket.socket):
@@ -223,8 +222,7 @@ class Worker:
         self, name: str, handler: Handler, context: Context, arguments: list[bytes]
     ) -> Outcome:
         is_shared = not (context.script_client or context.session).is_direct
-        is_local = name in _KILLS and context.server.scripts.is_running
-        if is_shared and not is_local and is_for_one_worker(name, arguments):
+        if is_shared and is_for_one_worker(name, arguments):
             command, settings = name.replace("|", " ").upper(), context.settings
             if name == "client|tracking":
                 raise CommandError(
@@ -245,6 +243,7 @@ class Worker:
         if (
             (session.is_direct and not rule.is_change)
             or (name == "info" and is_atomic)
+            or (name in KILLS and context.server.scripts.is_running)
             or (name == "acl|log" and arguments[-1].upper() != b"RESET")
         ):
             return handler(context, arguments)
@@ -291,11 +290,21 @@ class Worker:
             case Results() if call := self._calls.get(message.call):
                 call.results = message
                 call.done.set()
+            case Run() if message.name in KILLS:
+                self._channel.send(Result(message.call, self._kill(message.name)))
             case Run():
                 # Commands run within a tick, in the order of their arrival.
                 outcomes, outcome = trio.open_memory_channel[Result | Slices | Later](1)
                 self._node.turns.run_soon(lambda: outcomes.send_nowait(self._execute(message)))
                 nursery.start_soon(self._answer, message, outcome)
+
+    def _kill(self, name: str) -> bytes:
+        """Does not wait for a tick, because the script delays the next one."""
+        try:
+            self._node.scripts.kill(is_function=name == "function|kill")
+        except CommandError as failure:
+            return error(failure.text)
+        return OK
 
     def _execute(self, run: Run) -> Result | Slices | Later:
         context, call = self._node.context, self._calls.get(run.origin) if run.is_first else None

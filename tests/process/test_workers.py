@@ -275,7 +275,7 @@ def test_scripts_subscribers_and_saving_cover_all_workers(shared: Server, pair: 
         ("MONITOR", b"-ERR MONITOR applies to one worker"),
         ("SYNC", b"-ERR SYNC applies to one worker"),
         ("PSYNC ? -1", b"-ERR PSYNC applies to one worker"),
-        ("SCRIPT KILL", b"-ERR SCRIPT KILL applies to one worker"),
+        ("SCRIPT KILL", b"-NOTBUSY"),
         ("CLUSTER COUNTKEYSINSLOT 1", b"-ERR CLUSTER COUNTKEYSINSLOT applies to one worker"),
         ("CLUSTER RESET", b"-ERR CLUSTER RESET applies to one worker"),
         ("CLIENT TRACKING ON REDIRECT 1", b"-ERR REDIRECT cannot be used"),
@@ -428,6 +428,36 @@ def test_signals_and_a_hanging_worker(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
+def test_any_worker_kills_the_script_of_another(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    library = "#!lua name=a\nredis.register_function('f', function() while true do end end)"
+    with (
+        server.running(2, "--busy-reply-threshold", "50", *PATIENT),
+        on_both_workers(server.client) as (one, _),
+        server.client(2) as own,
+        server.wire(2) as author,
+    ):
+        assert one.mset(KEYS) and one.function_load(library)
+        key = own.randomkey()
+
+        def start(command: str | bytes) -> None:
+            server.log.write_text("")
+            author.send(command)
+            server.wait_logged("A script has been running")
+
+        start(request("EVAL", "while true do end", 0))
+        assert one.script_kill()
+        assert b"Script killed" in author.reply()
+        start("FCALL f 0")
+        with pytest.raises(redis.ResponseError, match="FUNCTION KILL"):
+            one.script_kill()
+        assert one.function_kill()
+        assert b"Script killed" in author.reply()
+        start(request("EVAL", "redis.call('del', KEYS[1]) while true do end", 1, key))
+        with pytest.raises(redis.ResponseError, match="UNKILLABLE"):
+            one.script_kill()
+
+
 @pytest.mark.parametrize("how", ["SHUTDOWN NOSAVE", "SIGTERM"])
 def test_a_stop_undoes_the_endless_script_of_any_worker(tmp_path: Path, how: str) -> None:
     server = Server(tmp_path)
