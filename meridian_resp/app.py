@@ -28,6 +28,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import FrameType
 
 import trio
 
@@ -587,7 +588,22 @@ async def _stop_on_signal(
     node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Stops gracefully after the first SIGTERM or SIGINT."""
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+    former = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
+    has_arrived = False
+
+    def on_signal(number: int, frame: FrameType | None) -> None:
+        """No task runs during a script, so a second signal must not wait for this one."""
+        nonlocal has_arrived
+        is_urgent = has_arrived and node.dispatcher.is_script_busy
+        handler = (former if is_urgent else queueing)[signal.Signals(number)]
+        has_arrived = True
+        assert callable(handler)
+        handler(number, frame)
+
+    with trio.open_signal_receiver(*former) as signals:
+        queueing = {number: signal.getsignal(number) for number in former}
+        for one in former:
+            signal.signal(one, on_signal)
         task_status.started()
         async for number in signals:
             logger.info("Stopping on %s", signal.Signals(number).name)

@@ -44,6 +44,18 @@ def test_a_signal_during_the_start(number: signal.Signals, tmp_path: Path) -> No
     assert "Traceback" not in told
 
 
+def test_a_second_signal_ends_the_process_in_an_endless_script(tmp_path: Path) -> None:
+    with running(tmp_path, "--busy-reply-threshold", "1") as server, server.connect() as author:
+        assert author.ask("SET a before") == b"+OK"
+        author.send(request("EVAL", "redis.call('set', 'a', 'half') while true do end", 0))
+        with server.connect() as other:
+            wait_until(lambda: other.ask("PING").startswith(b"-BUSY"), PATIENCE_S, "BUSY")
+        server.process.send_signal(signal.SIGINT)
+        assert server.stop() == 0
+    with running(tmp_path) as server, server.connect() as wire:
+        assert wire.ask("GET a") == b"before"
+
+
 def test_a_hangup_opens_the_log_again(tmp_path: Path) -> None:
     path = tmp_path / "meridian.log"
     options = ("--logfile", str(path), "--supervised", "systemd")
