@@ -272,8 +272,9 @@ class MemoryLimit:
             if database is not None and (database, key) not in taken:
                 live = database.peek(key)
                 # A different bucket means that the expiry has changed. The index then has another
-                # item for the new expiry.
-                if isinstance(live, Entry) and bucket == live.expire_at_ms // BUCKET_MS:
+                # item for the new expiry. No expiry is 0, which would match the first bucket.
+                expire_at_ms = live.expire_at_ms if isinstance(live, Entry) else 0
+                if expire_at_ms and bucket == expire_at_ms // BUCKET_MS:
                     taken.add((database, key))  # the index has an item for each write
                     yield database, key, live
                     continue

@@ -128,6 +128,16 @@ def test_volatile_ttl_deletes_what_expires_first() -> None:
     assert server.ask(client, "EXISTS k0 k1 k2", "EXISTS k149 k148") == b":3\r\n:0\r\n"
 
 
+def test_an_expiry_in_the_past_does_not_make_the_next_value_volatile() -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect()
+    server.ask(client, "CONFIG SET maxmemory-policy volatile-ttl", "SET cached 1 EX 1000")
+    server.ask(client, "SET jobs 1 PXAT 1")
+    server.ask(client, "RPUSH jobs first")
+    server.ask(client, request("SET", "large", "x" * LIMIT))
+    assert server.ask(client, "EXISTS cached", "LLEN jobs") == b":0\r\n:1\r\n"
+
+
 def test_evictions_are_notified_and_seen_by_watch() -> None:
     server = SimulatedServer(maxmemory_bytes=LIMIT).open()
     client, watcher, listener = server.connect(), server.connect(), server.connect()
