@@ -91,3 +91,17 @@ def test_expired_keys(both: Both, listener: Both) -> None:
     both.do("CONFIG", "SET", "notify-keyspace-events", "Ex")
     both.do("SET", "a", 1, "PX", 1)
     assert listener.reply() == [b"pmessage", b"*", b"__keyevent@0__:expired", b"a"]
+
+
+@pytest.mark.parametrize(
+    "command", ["SET b 1", "MSET c 1 b 2", "RENAME a b", "SUNIONSTORE b a", "SORT a STORE b"]
+)
+def test_overwriting_an_expired_key(both: Both, listener: Both, command: str) -> None:
+    """The key expires first, although the command does not read it."""
+    both.do("CONFIG", "SET", "notify-keyspace-events", "Exn")
+    both.do("SADD", "a", 1)
+    both.do("MULTI")
+    both.do("SET", "b", 1, "PXAT", 1)
+    both.do(*command.split())
+    both.do("EXEC")
+    assert [b"__keyevent@0__:expired", b"b"] in events(both, listener)

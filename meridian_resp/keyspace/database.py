@@ -433,7 +433,10 @@ class Observer(Protocol):
     """Is notified of every change. Examples: WATCH, blocked clients, notifications."""
 
     def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
-        """A key was written or deleted, or has expired. `is_new`: it did not exist before."""
+        """A key was written or deleted, or has expired. `is_new`: it did not exist before.
+
+        If a write replaces an expired value, the key has its new value already during both calls.
+        """
 
     def emptying(self, database: Database, replacement: Database | None) -> None:
         """A database is about to be emptied, or to get the contents of another one."""

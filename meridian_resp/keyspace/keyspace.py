@@ -231,8 +231,15 @@ class Keyspace:
     def _tell(self, database: Database, key: bytes, change: Change, old: Live) -> None:
         if not isinstance(change, SetExpiry):
             self.jobs.changed(database, key)
-        is_new = not isinstance(old, bytes) and old.kind == NO_KIND
+        is_new = has_expired = False
+        if not isinstance(old, bytes):
+            # Commands such as SET and RENAME replace a value without reading it first.
+            is_due = 0 < old.expire_at_ms <= self.state.now_ms
+            has_expired = is_due and isinstance(change, (bytes, Entry))
+            is_new = has_expired or old.kind == NO_KIND
         for observer in self.state.observers or ():
+            if has_expired:
+                observer.changed(database, key, EXPIRED, is_new=False)
             observer.changed(database, key, change, is_new=is_new)
 
     def overwrite(self, database: Database, key: bytes, value: bytes) -> bool:
