@@ -43,12 +43,17 @@ class NotInMemory(Exception):
     Args:
         load: loads the data, in slices of at most a millisecond.
         job: the job that `load` runs, if any. It ends with the tick unless it has waiters.
+        subject: what is loaded; by default the job. When a load completes, so do all others with
+            the same subject.
     """
 
-    def __init__(self, load: Generator[None, None, None], job: Job | None = None) -> None:
+    def __init__(
+        self, load: Generator[None, None, None], job: Job | None = None, subject: object = None
+    ) -> None:
         super().__init__()
         self.load = load
         self.job = job
+        self.subject = job if subject is None else subject
 
 
 class NextTick(NotInMemory):

@@ -9,6 +9,7 @@ read in slices is dropped, and only if no command waits behind it.
 from __future__ import annotations
 
 import gc
+import itertools
 import time
 from collections import deque
 from collections.abc import Callable, Generator
@@ -61,11 +62,18 @@ class TurnsPort(Protocol):
 
 @attrs.define(eq=False)
 class Load:
-    """Loads data for a session's next command, or for its blocked command."""
+    """Loads data for a session's next command, or for its blocked command.
+
+    Attributes:
+        subject: see `NotInMemory`.
+        number: increases in the order of arrival.
+    """
 
     session: Session
     steps: Generator[None, None, None]
     job: Job | None
+    subject: object
+    number: int
     blocked: BlockedCommand | None = None
     _arguments: list[bytes] | None = None
 
@@ -109,6 +117,7 @@ class LongCommands:
         #: Work in slices, one slice per tick each.
         self.slices: deque[tuple[Session, _Work]] = deque()
         self._loading: set[BlockedCommand] = set()
+        self._numbers = itertools.count()
         #: Consecutive ticks that have left work in `slices`.
         self._busy_ticks = 0
         # The channel needs no bound, because each client has at most one such command.
@@ -129,7 +138,7 @@ class LongCommands:
 
     def load(self, session: Session, missing: NotInMemory) -> None:
         """Loads data for a session's next command, then lets it run again."""
-        load = Load(session, missing.load, missing.job)
+        load = self._new_load(session, missing)
         if load.job is not None:
             load.job.waiters.append(load.is_needed)
         if not isinstance(missing, NextTick):
@@ -144,10 +153,16 @@ class LongCommands:
         if command not in self._loading:
             self._loading.add(command)
             command.session.loads += (missing.job,)
-            load = Load(command.session, missing.load, missing.job, command)
+            load = self._new_load(command.session, missing, command)
             if load.job is not None:
                 load.job.waiters.append(partial(blocked.is_waiting, command))
             self.slices.append((command.session, load))
+
+    def _new_load(
+        self, session: Session, missing: NotInMemory, blocked: BlockedCommand | None = None
+    ) -> Load:
+        number = next(self._numbers)
+        return Load(session, missing.load, missing.job, missing.subject, number, blocked)
 
     def forget(self, session: Session) -> None:
         """Stops the work for a session that is being closed."""
@@ -188,16 +203,19 @@ class LongCommands:
     def step(self, turns: TurnsPort, is_over: Callable[[], bool]) -> None:
         """Runs one slice of each command, until the time of the tick has passed."""
         advanced: set[Job] = set()
+        completed: list[Load] = []
         for _ in range(len(self.slices)):
             session, work = self.slices.popleft()
             if isinstance(work, Slices):
                 has_more = self._step(turns, session, work)
             else:
-                has_more = self._step_load(turns, work, advanced)
+                has_more = self._step_load(turns, work, advanced, completed)
             if has_more:
                 self.slices.append((session, work))
             if is_over():
                 break
+        if completed:
+            self._end_in_order(turns, completed)
         self._busy_ticks = self._busy_ticks + 1 if self.slices else 0
         if self.slices and not self._busy_ticks % _COLLECTION_PERIOD_TICKS:
             gc.collect(1)
@@ -237,10 +255,13 @@ class LongCommands:
             self._complete(turns, session, reply)
         return has_more
 
-    def _step_load(self, turns: TurnsPort, load: Load, advanced: set[Job]) -> bool:
+    def _step_load(
+        self, turns: TurnsPort, load: Load, advanced: set[Job], completed: list[Load]
+    ) -> bool:
         """Runs one slice of loading; returns whether there are more.
 
-        `advanced` has the jobs that have had their slice of this tick.
+        `advanced` has the jobs that have had their slice of this tick. A load that has got its
+        data is added to `completed`.
         """
         session, job = load.session, load.job
         if job is not None and not (job.is_done or session.is_gone):
@@ -254,7 +275,8 @@ class LongCommands:
                 return True
             load.steps.close()
         except StopIteration:
-            pass
+            completed.append(load)
+            return False
         except Exception as failure:
             reply = _error_of(failure)
             if load.blocked is None:
@@ -264,13 +286,29 @@ class LongCommands:
                 session.backlog_at += 1
                 self._end_tracked(session)
                 self._output.mark_dirty(session)
+        self._end_load(turns, load)
+        return False
+
+    def _end_in_order(self, turns: TurnsPort, loads: list[Load]) -> None:
+        """Ends completed loads and all others of their subjects, in the order of arrival."""
+        subjects = {id(load.subject) for load in loads if load.subject is not None}
+        for _ in range(len(self.slices) if subjects else 0):
+            session, work = self.slices.popleft()
+            if isinstance(work, Load) and id(work.subject) in subjects:
+                work.steps.close()
+                loads.append(work)
+            else:
+                self.slices.append((session, work))
+        for load in sorted(loads, key=lambda load: load.number):
+            self._end_load(turns, load)
+
+    def _end_load(self, turns: TurnsPort, load: Load) -> None:
         if load.blocked is not None:
             self._loading.remove(load.blocked)
             for key in load.blocked.wait.keys:
                 self._context.keyspace.ready[load.blocked.database, key] = None
-        elif not session.is_gone:
-            turns.queue_to_run(session)
-        return False
+        elif not load.session.is_gone:
+            turns.queue_to_run(load.session)
 
     # --- tasks ---
 

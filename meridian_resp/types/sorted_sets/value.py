@@ -149,7 +149,7 @@ class SortedSet(Collection):
 
     def prepare(self) -> None:
         if self._order is None and len(self.scores) > _ORDERED_AT_ONCE_MAX:
-            raise NotInMemory(self._build_order())
+            raise NotInMemory(self._build_order(), subject=self)
 
     def _order_to_keep(self, change: Mapping[bytes, object]) -> SortedList[bytes] | None:
         """Returns the order if it exists and updating it is cheaper than rebuilding it."""

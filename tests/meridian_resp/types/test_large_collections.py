@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from functools import partial
+from itertools import count
 from random import Random
 from typing import Any
 
@@ -10,6 +12,8 @@ import pytest
 import trio
 
 from meridian_resp.config.choices import Permission
+from meridian_resp.types.sorted_sets import ordering
+from meridian_resp.types.sorted_sets import value as sorted_sets
 from storage import WriteBatch
 from storage.keys import SYSTEM_PREFIX, owner_of
 from storage.records import encode_tombstone, is_tombstone
@@ -149,6 +153,27 @@ def test_blocked_clients_keep_their_order_while_a_copy_is_loaded(server: Server)
         server.begin(worker, "BLPOP jobs 0")
     server.reply("COPY l jobs")
     assert [server.finish(worker) for worker in workers] == [[["jobs", one]] for one in NAMES[:3]]
+
+
+@pytest.mark.parametrize(
+    ("first", "pop"),
+    [("LPOS l x", "BLPOP l 0"), ("COPY l copy", "BLPOP l 0"), ("BZPOPMIN z 0", "BZPOPMIN z 0")],
+)
+@pytest.mark.parametrize("tick_us", [1, 1000])
+def test_commands_that_wait_for_the_same_slices_run_in_order_of_arrival(
+    server: Server, monkeypatch: pytest.MonkeyPatch, first: str, pop: str, tick_us: int
+) -> None:
+    monkeypatch.setattr(sorted_sets, "_ORDERED_AT_ONCE_MAX", 1)
+    monkeypatch.setattr(ordering, "SLICE_MEMBERS", 2)
+    cold = server.restarted()
+    clients = [cold.connect() for _ in range(5)]
+    cold.settings.tick_time_max_us = tick_us
+    monkeypatch.setattr(cold.io, "monotonic", partial(next, count(cold.io.monotonic(), 2e-6)))
+    for client, command in zip(clients, [first, *[pop] * 4], strict=True):
+        assert cold.begin(client, command) == []
+    replies = [cold.finish(client)[0] for client in clients]
+    popped = [reply[1] for reply in replies if isinstance(reply, list)]
+    assert popped == NAMES[: len(popped)]
 
 
 def test_a_writer_waits_for_a_rename_and_a_reader_does_not(server: Server) -> None:
