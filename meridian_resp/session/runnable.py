@@ -32,6 +32,8 @@ Duration = tuple["Runnable", int, float]
 _NEVER_PLAIN: Final = frozenset(
     {"quit", "reset", "consistency", "exec", "multi", "monitor", "select", "auth", "hello"}
     | {"subscribe", "psubscribe", "ssubscribe", "replicaof", "slaveof"}
+    # They wake blocked clients without an effect, which the plain path would notice too late.
+    | {"swapdb", "flushdb", "flushall"}
 )
 
 

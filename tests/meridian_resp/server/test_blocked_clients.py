@@ -42,6 +42,24 @@ def test_an_element_that_comes_in_a_pause_waits_for_its_end() -> None:
     assert waiting.take() == POPPED
 
 
+def test_a_blocked_client_is_served_right_after_swapdb() -> None:
+    server = SimulatedServer().open()
+    waiting, other = server.connect(), server.connect()
+    server.ask(waiting, "BLPOP k 0")
+    server.ask(other, "SELECT 1", "RPUSH k a", "SELECT 0")
+    assert server.ask(other, "SWAPDB 0 1", "LPOP k") == b"+OK\r\n$-1\r\n"
+    assert waiting.take() == POPPED
+
+
+@pytest.mark.parametrize("flush", ["FLUSHDB", "FLUSHALL"])
+def test_a_consumer_is_unblocked_right_after_a_flush(flush: str) -> None:
+    server = SimulatedServer().open()
+    waiting, other = server.connect(), server.connect()
+    server.ask(waiting, "XGROUP CREATE k g $ MKSTREAM", "XREADGROUP GROUP g c BLOCK 0 STREAMS k >")
+    server.ask(other, flush, "XGROUP CREATE k g $ MKSTREAM")
+    assert waiting.take().startswith(b"-")
+
+
 @pytest.mark.parametrize(
     ("pop", "store"),
     [("BZMPOP 0 1 k MIN", "ZUNIONSTORE k 1 source"), ("BLPOP k 0", "SORT source ALPHA STORE k")],
