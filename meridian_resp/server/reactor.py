@@ -187,6 +187,8 @@ class Reactor:
         if self._cluster is not None:
             events = self._cluster.begin_tick(events)
             deadline = monotonic() + length_s
+        if self._keyspace.ready:  # left by a pause or an undone tick
+            self._dispatcher.serve_blocked()
         if turns.parked:
             turns.release_parked(started)
         for _ in range(len(turns.run_queue)):

@@ -42,6 +42,17 @@ def test_an_element_that_comes_in_a_pause_waits_for_its_end() -> None:
     assert waiting.take() == POPPED
 
 
+async def test_a_blocked_client_is_served_before_the_commands_that_a_pause_has_held(
+    autojump_clock: object,
+) -> None:
+    async with serving() as server:
+        waiting, other = [LiveClient(server.io.connect()) for _ in range(2)]
+        await waiting.ask("BLPOP k 0")
+        await other.ask("MULTI", "RPUSH k a", "CLIENT PAUSE 1000 WRITE", "EXEC", "BLPOP k 0")
+        await trio.sleep(3)
+        assert (await waiting.take(), await other.take()) == (POPPED, b"")
+
+
 def test_a_blocked_client_is_served_right_after_swapdb() -> None:
     server = SimulatedServer().open()
     waiting, other = server.connect(), server.connect()
