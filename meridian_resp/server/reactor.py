@@ -187,7 +187,7 @@ class Reactor:
         if self._cluster is not None:
             events = self._cluster.begin_tick(events)
             deadline = monotonic() + length_s
-        if self._keyspace.ready:  # left by a pause or an undone tick
+        if self._keyspace.ready:  # left by a pause, refused writes or an undone tick
             self._dispatcher.serve_blocked()
         if turns.parked:
             turns.release_parked(started)

@@ -32,7 +32,7 @@ Duration = tuple["Runnable", int, float]
 _NEVER_PLAIN: Final = frozenset(
     {"quit", "reset", "consistency", "exec", "multi", "monitor", "select", "auth", "hello"}
     | {"subscribe", "psubscribe", "ssubscribe", "replicaof", "slaveof"}
-    # They wake blocked clients without an effect, which the plain path would notice too late.
+    # These wake blocked clients, but the plain path serves those only after pending effects.
     | {"swapdb", "flushdb", "flushall"}
 )
 
