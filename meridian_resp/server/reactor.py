@@ -308,8 +308,11 @@ class Reactor:
             data = session.connection.recv(self._settings.turn_bytes_max)
         except BlockingIOError:
             return
-        except OSError as failure:
+        except ConnectionError as failure:
             self._output.hang_up(session, f"read failed: {failure.strerror}")
+            return
+        except OSError as failure:  # after an error of TLS, the socket can still send
+            self._output.close_later(session, f"read failed: {failure.strerror}")
             return
         session.unparsed += data
         session.last_active_s = self._turns.started_s

@@ -120,6 +120,25 @@ def test_input_that_was_read_ahead_runs_after_a_reset(count: int, end: bytes) ->
     assert replies == b"$3\r\n%d\r\n:1\r\n:1\r\n" % count
 
 
+def test_damaged_input_closes_a_connection_that_is_read_ahead(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The socket still works, so TLS could finish sending a reply that was dropped."""
+    server, client = with_big_value()
+    send_echoes(client, 400)
+    server.step()
+    sends = client.connection.sends
+
+    def fail(size: int) -> bytes:
+        raise OSError(errno.EPROTO, "TLS: bad record mac")
+
+    monkeypatch.setattr(client.connection, "recv", fail)
+    client.send(b"damaged")
+    server.step()
+    assert client.is_closed
+    assert client.connection.sends == sends
+
+
 def test_reading_ahead_begins_after_a_blocking_command() -> None:
     server, client = with_big_value()
     client.send(line("BLMPOP 0 1 list LEFT COUNT 20"))
