@@ -65,12 +65,13 @@ class BusyServing:
     def _take_received(self, client: Session) -> None:
         """Runs the commands of all clients except the one whose script is running.
 
-        This includes input that was read before the script began.
+        This includes input that was read before the script began, unless more of it waits in
+        `Session.unparsed`. That client may have left, and would not notice BUSY.
         """
         received = self._reactor.received
         for _ in range(len(received)):
             session, data = received.popleft()
-            if session is client:
+            if session is client or session.unparsed:
                 received.append((session, data))
             else:
                 self._turns.take(session, data)

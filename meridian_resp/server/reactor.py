@@ -278,6 +278,9 @@ class Reactor:
     def receive_from_clients(self) -> None:
         """Accepts clients, and reads from those without replies in this tick. Does not read
         from links.
+
+        Input that was read ahead stays buffered if its client has left. BUSY would leave a gap in
+        its pipeline.
         """
         events = []
         by_number = self._sessions.by_number
@@ -285,7 +288,7 @@ class Reactor:
             session = by_number.get(number)
             if session is None:
                 self._listeners.accept(number, self._turns.started_s)
-            elif not session.is_dirty:
+            elif not (session.is_dirty or (event & HANGUP and session.unparsed)):
                 events.append((number, event))
         self._receive(events)
 

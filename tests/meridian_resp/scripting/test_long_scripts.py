@@ -348,6 +348,24 @@ def test_a_script_is_killed_from_the_end_of_a_long_pipeline(count: int) -> None:
     assert others == count * BUSY + b"+OK\r\n"
 
 
+@pytest.mark.parametrize("ticks", [None, 0, 5])
+def test_busy_leaves_no_gap_in_the_pipeline_of_a_client_that_has_left(ticks: int | None) -> None:
+    """The client leaves during the script, or some ticks before it."""
+    server = BusyServer()
+    server.other.send((request("ECHO", b"v" * 10_000) + line("INCR n")) * 1000)
+    server.step()
+    assert server.session(server.other).unparsed
+    if ticks is None:
+        server.busy_io.actions.append(server.other.reset)
+    else:
+        server.other.reset()
+        for _ in range(ticks):
+            server.tick()
+    server.evaluate("for i = 1, 1e4 do end")
+    assert server.other.is_closed
+    assert server.ask(server.author, "GET n") == b"$4\r\n1000\r\n"
+
+
 def test_a_pipeline_is_answered_while_a_script_has_written_much() -> None:
     server, pipeline = BusyServer(after_write=True), line("GET a") + line("SCRIPT KILL")
     server.busy_io.actions += [lambda: None] * 5 + [lambda: server.other.send(pipeline)]
