@@ -222,7 +222,7 @@ class LongCommands:
 
     def _step(self, turns: TurnsPort, session: Session, work: Slices) -> bool:
         """Runs one slice of a command; returns whether there are more."""
-        is_unwanted = session.has_hung_up and not session.backlog
+        is_unwanted = session.has_hung_up and not (session.backlog or session.unparsed)
         if is_unwanted and work.command is not None and not work.command[0].flags & WRITING:
             self._output.close_later(session, session.close_reason)
         if session.is_gone:

@@ -98,6 +98,21 @@ def test_only_a_write_is_finished_for_a_client_that_has_left(
     assert server.ask(other, "EXISTS result") == b":%d\r\n" % is_finished
 
 
+def test_a_long_read_does_not_end_the_pipeline_of_a_client_that_has_left() -> None:
+    server = SimulatedServer().open()
+    client, other = server.connect(), server.connect()
+    pairs = [item for n in range(MEMBERS) for item in (n, f"m{n}")]
+    server.ask(other, request("ZADD", "a", *pairs))
+    client.send((request("ZUNION", 1, "a") + request("ECHO", "v" * 300_000)) * 10)
+    client.send(request("SET", "last", 1))
+    server.step()
+    assert server.session(client).unparsed
+    client.reset()
+    server.step()
+    assert client.is_closed
+    assert server.ask(other, "EXISTS last") == b":1\r\n"
+
+
 def test_a_source_that_becomes_a_list() -> None:
     server = SimulatedServer().open()
     client, other = server.connect(), server.connect()
