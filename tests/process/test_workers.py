@@ -481,6 +481,7 @@ def test_a_stop_undoes_the_endless_script_of_any_worker(tmp_path: Path, how: str
         server.check_keys()
 
 
+@pytest.mark.extended
 def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with running(server.directory) as single:
