@@ -592,7 +592,7 @@ async def _stop_on_signal(
     has_arrived = False
 
     def on_signal(number: int, frame: FrameType | None) -> None:
-        """No task runs during a script, so a second signal must not wait for this one."""
+        """No task runs during a script, so a second signal cannot wait for this task."""
         nonlocal has_arrived
         is_urgent = has_arrived and node.dispatcher.is_script_busy
         handler = (former if is_urgent else queueing)[signal.Signals(number)]

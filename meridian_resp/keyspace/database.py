@@ -435,7 +435,8 @@ class Observer(Protocol):
     def changed(self, database: Database, key: bytes, change: Change, *, is_new: bool) -> None:
         """A key was written or deleted, or has expired. `is_new`: it did not exist before.
 
-        If a write replaces an expired value, the key has its new value already during both calls.
+        A write that replaces an expired value causes two calls: with EXPIRED, then with the write.
+        The key has its new value during both.
         """
 
     def emptying(self, database: Database, replacement: Database | None) -> None:
