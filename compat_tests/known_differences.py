@@ -685,6 +685,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Any client can use any node.",
     ),
     KnownDifference(
+        "replaced keys",
+        "notifications of RENAME; expired_keys of INFO",
+        "sends expired and new for the destination before rename_from. Counts an expired key that "
+        "a write replaces",
+        "sends rename_from first. Does not count an expired key that a write such as SET replaces",
+        "The events of each key keep their order, and SET does not read the old value.",
+    ),
+    KnownDifference(
         "cluster-publish-limit",
         "PUBLISH, SPUBLISH and keyspace notifications on a node of a cluster",
         "queue any amount of messages for other nodes",
