@@ -49,8 +49,7 @@ class BusyServing:
         was_dirty, client.is_dirty = client.is_dirty, True
         self._turns.started_s = self._io.monotonic()
         try:
-            self._reactor.receive_from_clients()
-            self._take_received(client)
+            self._take_received(client, self._reactor.receive_from_clients())
             for session in output.dirty:
                 session.is_dirty = False
                 session.outlet.end_tick(session, None)
@@ -62,16 +61,17 @@ class BusyServing:
         for poll in self.pollers:
             poll()
 
-    def _take_received(self, client: Session) -> None:
+    def _take_received(self, client: Session, ready: set[int]) -> None:
         """Runs the commands of all clients except the one whose script is running.
 
         This includes input that was read before the script began, unless more of it waits in
-        `Session.unparsed`. That client may have left, and would not notice BUSY.
+        `Session.unparsed` and the socket is not in `ready`. That client may have left, and would
+        not notice BUSY.
         """
         received = self._reactor.received
         for _ in range(len(received)):
             session, data = received.popleft()
-            if session is client or session.unparsed:
+            if session is client or (session.unparsed and session.fd not in ready):
                 received.append((session, data))
             else:
                 self._turns.take(session, data)

@@ -275,9 +275,9 @@ class Reactor:
         elif session.is_reading_ahead and not event & WRITABLE:
             self._read_ahead(session)
 
-    def receive_from_clients(self) -> None:
-        """Accepts clients, and reads from those without replies in this tick. Does not read
-        from links.
+    def receive_from_clients(self) -> set[int]:
+        """Accepts clients, and reads from those without replies in this tick; returns their
+        descriptors. Does not read from links.
 
         Input that was read ahead stays buffered if its client has left. BUSY would leave a gap in
         its pipeline.
@@ -291,6 +291,7 @@ class Reactor:
             elif not (session.is_dirty or (event & HANGUP and session.unparsed)):
                 events.append((number, event))
         self._receive(events)
+        return {number for number, _ in events}
 
     def _read_on(self, session: Session, data: bytes) -> bytes:
         """Reads more input, up to `turn-bytes-max`, after a read has filled its buffer.

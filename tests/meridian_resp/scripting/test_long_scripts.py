@@ -60,7 +60,7 @@ class BusyIo(MemoryIo):
     def __init__(self) -> None:
         super().__init__()
         self.is_running: Callable[[], bool] = lambda: False
-        self.actions: list[Callable[[], None]] = []
+        self.actions: list[Callable[[], object]] = []
 
     def monotonic(self) -> float:
         if self.is_running():
@@ -346,6 +346,17 @@ def test_a_script_is_killed_from_the_end_of_a_long_pipeline(count: int) -> None:
     reply, others = server.evaluate("for i = 1, 1e6 do end")
     assert reply.startswith(KILLED)
     assert others == count * BUSY + b"+OK\r\n"
+
+
+def test_a_script_is_killed_from_the_end_of_input_that_was_read_ahead() -> None:
+    """The client reads no reply until it has sent its whole pipeline."""
+    server, count = BusyServer(), 30_000
+    pipeline = count * request("GET", 40 * "k") + line("SCRIPT KILL")
+    actions = server.busy_io.actions
+    actions += [lambda: server.other.send(pipeline)] + [lambda: None] * 100
+    actions += [server.other.take] * 500
+    reply, _ = server.evaluate("for i = 1, 1e7 do end")
+    assert reply.startswith(KILLED)
 
 
 @pytest.mark.parametrize("ticks", [None, 0, 5])
