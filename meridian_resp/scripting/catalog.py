@@ -3,8 +3,8 @@
 Libraries have an interpreter of their own, so SCRIPT FLUSH and failed scripts do not reset their
 local variables. They are compiled on first use, and again when that interpreter is replaced.
 
-A stored library may no longer load, for example after an upgrade. It then has no functions. No
-other library can be added meanwhile, because the names of their functions could be the same.
+A stored library may no longer load, for example after an upgrade. It then has no functions.
+Clients can add no other library meanwhile, because the names of their functions could be the same.
 """
 
 from __future__ import annotations
@@ -97,6 +97,12 @@ class Catalog:
         """Returns `sources` after checking the size limit and for duplicate function names."""
         _check_size(sources)
         self._index(sources)
+        return sources
+
+    def checked_stored(self, sources: Sources) -> Sources:
+        """Like `checked`, but accepts libraries that do not load, so that their code is kept."""
+        _check_size(sources)
+        self.functions(sources)
         return sources
 
     def call(

@@ -18,6 +18,8 @@ import trio.testing
 from msgspec.structs import replace
 
 from cluster.identity import Endpoint
+from cluster.metadata.commands import ChangeLibraries
+from cluster.metadata.libraries import change_libraries
 from cluster.metadata.values import ClusterMap
 from cluster.slots import slot_of
 from cluster.transport.messages import PeerMessage, decode_message, encode_message
@@ -240,6 +242,18 @@ class JoinedServers:
     async def ask(self, number: int, *commands: str | bytes) -> Any:
         """Sends commands on a new connection; returns the last reply."""
         return await self.connect(number).ask(*commands)
+
+    def commit_libraries_at_once(self) -> None:
+        """Stands in for the metadata log when a node changes libraries or indexes."""
+
+        def commit(asked: object) -> None:
+            if isinstance(asked, ChangeLibraries):
+                assert self.map is not None
+                changed = change_libraries(self.map, asked)
+                self.set_map(replace(changed, epoch=changed.epoch + 1))
+
+        for server in self.running.values():
+            server.cluster.on_request = commit
 
     def set_map(self, cluster_map: ClusterMap) -> None:
         self.map = cluster_map

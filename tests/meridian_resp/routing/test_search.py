@@ -12,8 +12,6 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
-from cluster.metadata.commands import ChangeLibraries
-from cluster.metadata.libraries import change_libraries
 from meridian_resp.search import arguments, operations
 from meridian_resp.search.indexes import Definition
 from tests.harness.effort import effort
@@ -33,15 +31,7 @@ ALL = "FT.SEARCH i * NOCONTENT SORTBY n"
 @pytest.fixture
 async def indexed(servers: JoinedServers) -> AsyncIterator[JoinedServers]:
     """The servers with an index, and with a metadata log that commits at once."""
-
-    def commit(asked: object) -> None:
-        if isinstance(asked, ChangeLibraries):
-            assert servers.map is not None
-            changed = change_libraries(servers.map, asked)
-            servers.set_map(replace(changed, epoch=changed.epoch + 1))
-
-    for server in servers.running.values():
-        server.cluster.on_request = commit
+    servers.commit_libraries_at_once()
     assert await servers.ask(4, f"HSET {A} n 1", CREATE) == "OK"
     yield servers
 

@@ -101,6 +101,27 @@ def test_a_library_loads_again_when_another_makes_room(monkeypatch: pytest.Monke
     assert again.ask(client, "FUNCTION DELETE a", "FCALL b 0") == b"+OK\r\n:4194304\r\n"
 
 
+@pytest.mark.parametrize("owner", [1, 4], ids=["of the cluster", "of the node"])
+async def test_a_joining_node_drops_no_library_because_one_does_not_load(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, owner: int
+) -> None:
+    async with joined(4) as servers:
+        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
+        servers.commit_libraries_at_once()
+        servers[4].cluster.set_map(None)
+        large = request("FUNCTION", "LOAD", library_of("large", 22))
+        assert await servers.ask(owner, large) == "large"
+        servers[4].cluster.set_map(None)  # a commit gives every node the map
+        assert await servers.ask(4, load(1)) == "f"
+        monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2 << 20)
+        # This replaces the interpreter of the node, as a restart would.
+        await servers.ask(4, request("FUNCTION", "LOAD", library_of("huge", 32)))
+        servers[4].cluster.set_map(servers.map)
+        await trio.sleep(3)
+        assert await servers.ask(2, "FCALL f 0") == 1
+        assert "'large' does not load" in await servers.ask(2, "FCALL large 0")
+
+
 def library_of(name: str, doublings: int) -> str:
     return f"""#!lua name={name}
         local text = '{name[0]}'
