@@ -3,7 +3,7 @@
     run
     └─ storage nursery        the engine: log syncs, flushes, compaction, worker processes
        └─ cluster nursery     with `cluster-enabled`: control plane, journal, gossip
-          └─ server nursery   the node: reactor, expiry, long commands; HTTP endpoint; signals
+          └─ server nursery   the node: reactor, expiry, long commands; HTTP endpoint
 
 The outermost nursery ends last. After SIGTERM, SIGINT or SHUTDOWN, the current tick is completed,
 no more connections are accepted, and the server nursery is cancelled. Clients get their pending
@@ -28,7 +28,6 @@ import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import FrameType
 
 import trio
 
@@ -55,6 +54,7 @@ from meridian_resp.server.io import Io, Listener, SocketListener, SystemIo, list
 from meridian_resp.server.logs import Log, set_up_logging
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.open_files import raise_open_files_limit
+from meridian_resp.server.signals import stop_on_signal
 from meridian_resp.server.supervisor import Supervisor, find_supervisor
 from meridian_resp.server.tls import TlsConnection, TlsListener
 from meridian_resp.server.tls_contexts import TlsContextSource
@@ -407,9 +407,8 @@ async def _serve_clients(
     async with trio.open_nursery() as server_nursery:
         stop = server_nursery.cancel_scope
         try:
-            # Start this before clients can connect, so that a signal always stops the server
-            # gracefully.
-            await server_nursery.start(_stop_on_signal, node)
+            # Before clients can connect, so that a signal always stops the server gracefully.
+            stop_on_signal(node.shutdown, lambda: node.dispatcher.is_script_busy)
             server_nursery.start_soon(_stop_on_request, node, stop, worker)
             _listen(node, settings, worker.assignment if worker else None)
             gc.collect()
@@ -582,30 +581,3 @@ async def _stop_on_request(node: Node, stop: trio.CancelScope, worker: Worker | 
     if node.serving is not None:
         await node.serving.prepare_stop()
     stop.cancel()
-
-
-async def _stop_on_signal(
-    node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-) -> None:
-    """Stops gracefully after the first SIGTERM or SIGINT."""
-    former = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
-    has_arrived = False
-
-    def on_signal(number: int, frame: FrameType | None) -> None:
-        """No task runs during a script, so a second signal cannot wait for this task."""
-        nonlocal has_arrived
-        is_urgent = has_arrived and node.dispatcher.is_script_busy
-        handler = (former if is_urgent else queueing)[signal.Signals(number)]
-        has_arrived = True
-        assert callable(handler)
-        handler(number, frame)
-
-    with trio.open_signal_receiver(*former) as signals:
-        queueing = {number: signal.getsignal(number) for number in former}
-        for one in former:
-            signal.signal(one, on_signal)
-        task_status.started()
-        async for number in signals:
-            logger.info("Stopping on %s", signal.Signals(number).name)
-            node.shutdown()
-            return

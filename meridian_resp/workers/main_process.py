@@ -38,6 +38,7 @@ from meridian_resp.config.workers import (
 )
 from meridian_resp.server.io import listen_tcp
 from meridian_resp.server.logs import set_log_level
+from meridian_resp.server.signals import stop_on_signal
 from meridian_resp.server.supervisor import ADDRESS_VARIABLE
 from meridian_resp.workers import directories
 from meridian_resp.workers.channel import (
@@ -198,9 +199,9 @@ class MainProcess:
     async def run(self, on_ready: Callable[[], None], on_stop: Callable[[], None]) -> None:
         """Returns when all workers have stopped. Raises OSError if one could not start or stop."""
         self._require_gossip_ports()
+        stop_on_signal(self._stop_wanted.set)
         async with trio.open_nursery() as workers_nursery:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self._stop_on_signal)
                 for number in self._numbers:
                     workers_nursery.start_soon(self._keep_running, number, workers_nursery)
                 for listener, is_tls in self._listeners:
@@ -240,13 +241,6 @@ class MainProcess:
     def _fail(self, reason: str) -> None:
         self._failure = self._failure or reason
         self._stop_wanted.set()
-
-    async def _stop_on_signal(self, *, task_status: trio.TaskStatus[None]) -> None:
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            task_status.started()
-            number = await anext(signals)
-            logger.info("Stopping on %s", signal.Signals(number).name)
-            self._stop_wanted.set()
 
     async def _wait_ready(self, on_ready: Callable[[], None]) -> None:
         count = len(self._numbers)

@@ -32,14 +32,18 @@ UNREACHABLE = "198.51.100.7"
 
 @pytest.fixture(autouse=True)
 def _restored_process() -> Iterator[None]:
-    """Leave logging, the collector and the limits of the process as they were."""
+    """Leave logging, signals, the collector and the limits of the process as they were."""
     root = logging.getLogger()
     handlers, level, thresholds = list(root.handlers), root.level, gc.get_threshold()
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    hangup, switch_interval_s = signal.getsignal(signal.SIGHUP), sys.getswitchinterval()
+    signals = {
+        one: signal.getsignal(one) for one in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
+    }
+    switch_interval_s = sys.getswitchinterval()
     yield
     sys.setswitchinterval(switch_interval_s)
-    signal.signal(signal.SIGHUP, hangup)
+    for number, handler in signals.items():
+        signal.signal(number, handler)
     root.handlers[:] = handlers
     root.setLevel(level)
     gc.set_threshold(*thresholds)

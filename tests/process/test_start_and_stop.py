@@ -248,6 +248,30 @@ def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
     assert "within shutdown-timeout" in "".join(server.log)
 
 
+@pytest.mark.parametrize(
+    ("count", "last_line"), [(1, "The log is synced and closed"), (2, "Ended immediately")]
+)
+def test_only_a_second_signal_cuts_a_shutdown_short(
+    tmp_path: Path, count: int, last_line: str
+) -> None:
+    """Service managers send SIGTERM after their stop command. A slow client delays the stop."""
+    with service_socket(tmp_path / "notify") as (service, environment):
+        server = launch(tmp_path / "data", "--supervised", "systemd", environment=environment)
+        assert service.recv(1000).startswith(b"READY=1")
+        with server.connect() as slow, server.connect() as other:
+            other.ask(request("SET", "k", b"v" * 1_000_000))
+            slow.send(line("GET k") * 20)
+            assert slow.read(1) == b"$"
+            other.send("SHUTDOWN")
+            assert service.recv(1000).startswith(b"STOPPING=1")
+            assert server.process.stdout is not None
+            for _ in range(count):
+                server.process.terminate()
+                server.log.append(next(one for one in server.process.stdout if "SIGTERM" in one))
+        assert server.wait_end() == 0
+    assert last_line in "".join(server.log).splitlines()[-1]
+
+
 def test_redis_cli_talks_to_it(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         try:

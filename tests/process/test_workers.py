@@ -481,6 +481,22 @@ def test_a_stop_undoes_the_endless_script_of_any_worker(tmp_path: Path, how: str
         server.check_keys()
 
 
+def test_a_signal_after_shutdown_lets_the_workers_sync_their_logs(tmp_path: Path) -> None:
+    """systemd signals all processes after its stop command. A slow client delays the stop."""
+    server = Server(tmp_path)
+    with server.running(2) as main:
+        with server.wire(2) as slow, server.wire(1) as other:
+            slow.send(request("EVAL", "return string.rep('v', 2e7)", 0))
+            assert slow.read(1) == b"$"
+            other.send("SHUTDOWN")
+            server.wait_logged("The log is synced and closed")
+            os.kill(workers_of(main)[2], signal.SIGTERM)
+            main.process.terminate()
+            wait_until(lambda: server.log.read_text().count("SIGTERM") == 2, PATIENCE_S, "both")
+        assert main.wait_end() == 0
+    assert server.log.read_text().count("The log is synced and closed") == 2
+
+
 @pytest.mark.extended
 def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) -> None:
     server = Server(tmp_path)
