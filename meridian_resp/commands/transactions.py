@@ -23,6 +23,7 @@ from meridian_resp.errors import (
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
+from storage import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -67,9 +68,12 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
         ):
             context.server.primary.prepare_promotion()  # Sentinel promotes in a transaction
         prepare_keys(context, session.queue)
+    try:
+        has_changed = session.watch_dirty or context.keyspace.watches.has_expired(session)
+    except StorageError:
+        give_up(context)
+        raise
     context.keyspace.begin_transaction()
-    watches = context.keyspace.watches
-    has_changed = session.watch_dirty or watches.has_expired(session)
     has_failed = session.queue_error
     # Remove the watches before the commands run, so that the transaction's own writes do not
     # trigger them.

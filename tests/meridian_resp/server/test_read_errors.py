@@ -1,0 +1,48 @@
+"""A read of storage fails in the middle of other work. Only what needs the record is affected."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from storage.errors import CorruptionError
+from tests.harness.collection_model import parsed, use_small_limits
+from tests.meridian_resp.types.test_large_collections import Server
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Server:
+    use_small_limits(monkeypatch)
+    return Server()
+
+
+@contextmanager
+def unreadable(server: Server, key: bytes) -> Iterator[None]:
+    """Drops a key from the cache, and makes the lookups of its records fail."""
+    get = server.engine.store.get
+
+    def failing(storage_key: bytes) -> bytes | None:
+        if key in storage_key:
+            raise CorruptionError("", None, "planted")
+        return get(storage_key)
+
+    for database in server.keyspace.databases:
+        database.forget(key)
+    with pytest.MonkeyPatch.context() as during:
+        during.setattr(server.engine.store, "get", failing)
+        yield
+
+
+def replies(server: Server, *commands: str) -> list[Any]:
+    return parsed(server.ask(server.client, *commands))
+
+
+def test_exec_ends_its_transaction_if_a_watched_key_is_unreadable(server: Server) -> None:
+    server.reply("SET watched 1", "WATCH watched")
+    with unreadable(server, b"watched"):
+        assert "planted" in str(server.reply("MULTI", "INCR n", "EXEC"))
+        assert server.reply("GET n") is None
+        assert server.reply("MULTI", "INCR n", "EXEC") == [1]
