@@ -18,6 +18,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol
 
 from meridian_resp.keyspace.values import NO_KIND, has_expired_fields, is_living
+from storage import StorageError
 from storage.records import version_of
 
 if TYPE_CHECKING:
@@ -99,15 +100,19 @@ class Watches:
     def emptying(self, database: Database, replacement: Database | None) -> None:
         """See `Observer.emptying`.
 
-        As in Redis, a key counts as changed if it exists before or afterwards.
+        As in Redis, a key counts as changed if it exists before or afterwards. So does a key
+        that cannot be read.
         """
         for place, watchers in list(self._watchers.items()):
             key = place[1]
             if self._state.find_database(*place) is not database:
                 continue
-            is_there = not database.is_absent(key)
-            comes = replacement is not None and not replacement.is_absent(key)
-            comes_stale = replacement is not None and _is_expired(replacement, key)
+            try:
+                is_there = not database.is_absent(key)
+                comes = replacement is not None and not replacement.is_absent(key)
+                comes_stale = replacement is not None and _is_expired(replacement, key)
+            except StorageError:  # FLUSHALL may have emptied other databases, so it must go on
+                is_there, comes, comes_stale = True, True, False
             for watcher in list(watchers):
                 mark = (watcher, place)
                 if mark in self._stale and not comes:

@@ -46,3 +46,15 @@ def test_exec_ends_its_transaction_if_a_watched_key_is_unreadable(server: Server
         assert "planted" in str(server.reply("MULTI", "INCR n", "EXEC"))
         assert server.reply("GET n") is None
         assert server.reply("MULTI", "INCR n", "EXEC") == [1]
+
+
+@pytest.mark.parametrize(("command", "sizes"), [("FLUSHALL", [0, 0]), ("SWAPDB 0 1", [1, 2])])
+def test_an_unreadable_watched_key_does_not_interrupt_a_flush(
+    server: Server, command: str, sizes: list[int]
+) -> None:
+    server.ask(server.slow, "SELECT 1", "SET watched 1", "WATCH watched")
+    server.reply("MSET a 1 b 2")
+    with unreadable(server, b"watched"):
+        assert server.reply(command) == "OK"
+    assert replies(server, "DBSIZE", "SELECT 1", "DBSIZE")[::2] == sizes
+    assert parsed(server.ask(server.slow, "MULTI", "PING", "EXEC"))[-1] is None
