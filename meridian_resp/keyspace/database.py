@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterator, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
@@ -251,8 +252,9 @@ class Database:
 
     def _expiring_fields(self, key: bytes) -> Steps[None]:
         """Each slice looks up the key again, so anything may happen to it in between."""
-        while self.expire_fields(key):
-            yield
+        with suppress(StorageError):  # the command reports the error when it runs again
+            while self.expire_fields(key):
+                yield
 
     def follow_expiries(self, key: bytes, entry: Entry) -> None:
         """Updates `fields_due_ms`, the counts and the index after a change of a cached hash."""

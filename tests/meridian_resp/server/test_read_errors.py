@@ -10,7 +10,7 @@ import pytest
 
 from storage.errors import CorruptionError
 from tests.harness.collection_model import parsed, use_small_limits
-from tests.meridian_resp.types.test_large_collections import Server
+from tests.meridian_resp.types.test_large_collections import NAMES, Server
 
 
 @pytest.fixture
@@ -58,3 +58,13 @@ def test_an_unreadable_watched_key_does_not_interrupt_a_flush(
         assert server.reply(command) == "OK"
     assert replies(server, "DBSIZE", "SELECT 1", "DBSIZE")[::2] == sizes
     assert parsed(server.ask(server.slow, "MULTI", "PING", "EXEC"))[-1] is None
+
+
+def test_exec_ends_if_a_hash_becomes_unreadable_while_its_fields_expire(server: Server) -> None:
+    server.reply("HSET hash kept v " + " ".join(f"{name} v" for name in NAMES))
+    server.reply(f"HEXPIRE hash 1 FIELDS {len(NAMES)} " + " ".join(NAMES))
+    server.pass_s(2)
+    assert server.begin(server.slow, "MULTI", "HLEN hash", "EXEC", "PING") == ["OK", "QUEUED"]
+    with unreadable(server, b"hash"):
+        result, pong = server.finish(server.slow)
+    assert "planted" in str(result) and pong == "PONG"
