@@ -13,7 +13,6 @@ import itertools
 import time
 from collections import deque
 from collections.abc import Callable, Generator
-from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, Union
 
 import attrs
@@ -155,7 +154,10 @@ class LongCommands:
             command.session.loads += (missing.job,)
             load = self._new_load(command.session, missing, command)
             if load.job is not None:
-                load.job.waiters.append(partial(blocked.is_waiting, command))
+                # The command may stay blocked for long. The job must not keep its error that long.
+                load.job.waiters.append(
+                    lambda: command in self._loading and blocked.is_waiting(command)
+                )
             self.slices.append((command.session, load))
 
     def _new_load(

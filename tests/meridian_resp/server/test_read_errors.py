@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from storage import WriteBatch
 from storage.errors import CorruptionError
 from tests.harness.collection_model import parsed, use_small_limits
 from tests.meridian_resp.types.test_large_collections import NAMES, Server
@@ -68,3 +69,23 @@ def test_exec_ends_if_a_hash_becomes_unreadable_while_its_fields_expire(server: 
     with unreadable(server, b"hash"):
         result, pong = server.finish(server.slow)
     assert "planted" in str(result) and pong == "PONG"
+
+
+def test_a_blocked_client_does_not_keep_the_error_of_a_load(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.reply("RPUSH target " + " ".join(NAMES), "CONFIG SET maxmemory 1gb")
+    server.keyspace.databases[0].forget(b"target")
+    scan = server.engine.store.scan
+
+    def failing(start: bytes, end: bytes, batch: WriteBatch) -> Iterator[tuple[bytes, bytes]]:
+        yield from list(scan(start, end, batch))[:50]
+        raise CorruptionError("", None, "planted")
+
+    server.ask(server.slow, "BLMOVE source target LEFT LEFT 0")
+    with monkeypatch.context() as during:
+        during.setattr(server.engine.store, "scan", failing)
+        assert replies(server, "RPUSH source a", "LPOP source") == [1, "a"]
+    assert server.reply("LRANGE target 0 -1") == NAMES
+    server.reply("RPUSH source b")
+    assert server.finish(server.slow) == ["b"]
