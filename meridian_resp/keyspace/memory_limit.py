@@ -201,14 +201,11 @@ class MemoryLimit:
         """Returns keys to delete, and their size in bytes."""
         freed = 0
         chosen: list[tuple[Database, bytes, Live]] = []
-        try:
-            for database, key, live in self._candidates():
-                chosen.append((database, key, live))
-                freed += live_bytes(key, live)
-                if freed >= excess or (len(chosen) >= _EVICTIONS_MAX and freed >= added):
-                    break
-        except StorageError:
-            pass  # commands that read this key report the damage
+        for database, key, live in self._candidates():
+            chosen.append((database, key, live))
+            freed += live_bytes(key, live)
+            if freed >= excess or (len(chosen) >= _EVICTIONS_MAX and freed >= added):
+                break
         for database, key, live in chosen:
             database.hot[hash(key) & SHARD_MASK][key] = live
         return [(database, key) for database, key, _ in chosen], freed
@@ -270,7 +267,10 @@ class MemoryLimit:
             if state.by_slot:
                 database = state.find_database(0, key)  # partitions share keyspace ids
             if database is not None and (database, key) not in taken:
-                live = database.peek(key)
+                try:
+                    live = database.peek(key)
+                except StorageError:
+                    live = ABSENT  # commands that read this key report the damage
                 # A different bucket means that the expiry has changed. The index then has another
                 # item for the new expiry. No expiry is 0, which would match the first bucket.
                 expire_at_ms = live.expire_at_ms if isinstance(live, Entry) else 0

@@ -89,3 +89,10 @@ def test_a_blocked_client_does_not_keep_the_error_of_a_load(
     assert server.reply("LRANGE target 0 -1") == NAMES
     server.reply("RPUSH source b")
     assert server.finish(server.slow) == ["b"]
+
+
+def test_eviction_passes_an_unreadable_key(server: Server) -> None:
+    server.reply("SET first 1 EX 10", *[f"SET {name} {'x' * 1000} EX 100" for name in NAMES])
+    with unreadable(server, b"first"):
+        server.reply("CONFIG SET maxmemory 100000 maxmemory-policy volatile-ttl")
+        assert server.reply("SET new 1") == "OK"
