@@ -43,6 +43,12 @@ def _slot_bytes(slot: int) -> bytes:
     return slot.to_bytes(2, "big") if slot < SLOT_COUNT else SYSTEM_PREFIX
 
 
+def _next_slot(storage_key: bytes) -> bytes | None:
+    """Returns the start of the slot after that of a key; None if there is none."""
+    slot = int.from_bytes(storage_key[:2], "big") + 1
+    return _slot_bytes(slot) if slot < SLOT_COUNT else None
+
+
 def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int, bool]]:
     """Yields (storage key, user key, type, exists) for every record from a storage key on.
 
@@ -133,27 +139,32 @@ def _take(
 
 
 def walk_in_slices(
-    database: Database, visit: Callable[[bytes, int], None]
+    database: Database, visit: Callable[[bytes, int], None], *, skips_damage: bool = False
 ) -> Generator[None, None, None]:
     """Calls `visit(key, type)` for every key, in slices of a fraction of a millisecond.
 
     Other commands run between the slices, so this is not a snapshot. But every key that exists
     during the whole iteration is visited exactly once, because each slice continues after the last
-    record.
+    record. With `skips_damage`, the walk continues with the next slot after an error of storage.
     """
     start: bytes | None = b""
     store = database.state.store
     while start is not None:
         yield from _prepare(store, start)
-        walk = _walk(database, start)
-        for passed, (storage_key, key, kind, is_alive) in enumerate(walk, 1):
-            if is_alive:
-                visit(key, kind)
-            if passed >= SLICE_RECORDS:
-                start = after_prefix(storage_key)
-                break
-        else:
-            start = None
+        walk, storage_key = _walk(database, start), start
+        try:
+            for passed, (storage_key, key, kind, is_alive) in enumerate(walk, 1):
+                if is_alive:
+                    visit(key, kind)
+                if passed >= SLICE_RECORDS:
+                    start = after_prefix(storage_key)
+                    break
+            else:
+                start = None
+        except StorageError:
+            if not skips_damage:
+                raise
+            start = _next_slot(storage_key)
         # Otherwise the iterator would keep a flushed memtable alive, which would then be freed all
         # at once.
         del walk
@@ -208,9 +219,7 @@ def walk_expiring(
             else:
                 start = None
         except StorageError:  # commands that read this table report the damage
-            start = _slot_bytes(int.from_bytes(key[:2], "big") + 1)
-            if start == SYSTEM_PREFIX:
-                return
+            start = _next_slot(key)
         del scanned
         if start is not None:
             yield

@@ -7,14 +7,12 @@ pauses until there is room. So loading stays near the limit, however much data i
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
 import trio.lowlevel
 
 from meridian_resp.keyspace.scanning import walk_in_slices
-from storage import StorageError
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -93,12 +91,13 @@ class ValueLoading:
     def _load_all(self) -> Iterator[bool]:
         """Yields True after each slice."""
         for database in list(self._keyspace.state.all_databases):
-            with suppress(StorageError):  # commands that read this table report the damage
-                yield from self._load(database)
+            yield from self._load(database)
             yield True
 
     def _load(self, database: Database) -> Iterator[bool]:
-        slices = walk_in_slices(database, lambda key, _kind: database.cache(key))
+        slices = walk_in_slices(
+            database, lambda key, _kind: database.cache(key), skips_damage=True
+        )
         # Another node may lead the partition by now.
         while database in self._keyspace.state.all_databases and next(slices, True) is None:
             yield True

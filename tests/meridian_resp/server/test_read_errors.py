@@ -7,7 +7,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
+import trio
 
+from meridian_resp.server.value_loading import ValueLoading
 from storage import WriteBatch
 from storage.errors import CorruptionError
 from tests.harness.collection_model import parsed, use_small_limits
@@ -96,3 +98,21 @@ def test_eviction_passes_an_unreadable_key(server: Server) -> None:
     with unreadable(server, b"first"):
         server.reply("CONFIG SET maxmemory 100000 maxmemory-policy volatile-ttl")
         assert server.reply("SET new 1") == "OK"
+
+
+def with_damaged_table() -> Server:
+    """Returns a server with 2000 strings. A block near the start of their table is damaged."""
+    before = Server()
+    before.reply(*[f"SET key:{number} {number:0100}" for number in range(2000)])
+    trio.run(before.compact)
+    files = before.files.process_clone()
+    (name,) = [name for name in files.names() if name.endswith(".sst")]
+    files.open_append(name).write_at(files.size(name) // 20, b"damage")
+    return Server(files)
+
+
+def test_maxmemory_covers_the_keys_after_a_damaged_block() -> None:
+    server = with_damaged_table()
+    server.reply("CONFIG SET maxmemory 100000 maxmemory-policy allkeys-lru")
+    trio.run(ValueLoading(server.keyspace, server.reactor).load)
+    assert server.reply("DBSIZE") < 600
