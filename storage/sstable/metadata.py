@@ -10,6 +10,7 @@ from attrs import evolve, frozen
 
 from storage.codec import decode_blob, decode_varint, encode_blob, encode_varint
 from storage.errors import CorruptionError, FormatVersionError
+from storage.keys import element_prefix, owner_of
 
 FORMAT = 2
 
@@ -50,6 +51,17 @@ class TableMetadata:
     def overlaps(self, start: bytes, end: bytes) -> bool:
         """Returns whether the table may contain keys in `[start, end)`."""
         return self.smallest < end and start < self.end
+
+    def predates(self, first: bytes, last: bytes) -> bool:
+        """Returns whether both keys are elements of one generation that is newer than the table.
+
+        No element has a version below its generation, so the table has no key between them.
+        """
+        owner = owner_of(first)
+        generation = int.from_bytes(first[len(owner) : len(owner) + 8], "big")
+        if not owner or generation <= self.newest_version:
+            return False
+        return last.startswith(element_prefix(owner, generation))
 
     def with_size(self, size: int) -> TableMetadata:
         return evolve(self, size=size)

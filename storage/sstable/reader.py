@@ -11,7 +11,8 @@ lookup, and a block whenever it is parsed. If verification fails, the part is re
 file itself, since the map may have lost a page (bus_errors.py).
 
 A damaged filter is ignored: lookups still find every key, but read unnecessary blocks. A damaged
-index is rebuilt from the blocks. Any other damage raises `CorruptionError`.
+index is rebuilt from the blocks. Any other damage raises `CorruptionError`, except in a read of a
+collection that is newer than the table.
 
 The map remains valid after the file was removed, until `close`. All results are copies.
 """
@@ -167,7 +168,12 @@ class Table:
                 block = self._cache.get(self._cache_base + index)
                 if block is None:
                     request_pages(self.data, self._offsets[index], self._offsets[index + 1])
-                    block = self._load(index)
+                    try:
+                        block = self._load(index)
+                    except CorruptionError:
+                        if self.metadata.predates(key, key):
+                            return None
+                        raise
             record = block.get(key)
             if record is not None:
                 return record
@@ -209,7 +215,12 @@ class Table:
                 return
             block = self._cache.get(self._cache_base + index) if keep else None
             if block is None:
-                block = self._load(index) if keep else self._parse(index)
+                try:
+                    block = self._load(index) if keep else self._parse(index)
+                except CorruptionError:
+                    if end is not None and self.metadata.predates(start, end):
+                        return
+                    raise
             if not keep and self._offsets[index] - released > _RELEASE_BYTES:
                 release_pages(self.data, released, self._offsets[index])
                 released = self._offsets[index]
@@ -434,7 +445,8 @@ class UnreadableTable:
         Raises:
             CorruptionError: the table may have a record of the key.
         """
-        if self.metadata.smallest <= key < self.metadata.end:
+        metadata = self.metadata
+        if metadata.smallest <= key < metadata.end and not metadata.predates(key, key):
             raise self._error()
         return None
 
@@ -447,6 +459,8 @@ class UnreadableTable:
         self, start: bytes = b"", end: bytes | None = None, *, keep: bool = True
     ) -> Iterator[Chunk]:
         """See `scan`."""
+        if end is not None and self.metadata.predates(start, end):
+            return
         if start < self.metadata.end and (end is None or self.metadata.smallest < end):
             raise self._error()
         yield from ()

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import pytest
 import trio
 
+from meridian_resp.keyspace.collection import ALL_ELEMENTS
 from meridian_resp.server.value_loading import ValueLoading
 from storage import WriteBatch
 from storage.errors import CorruptionError
+from storage.keys import after_prefix, element_prefix, metadata_key
+from storage.sstable.metadata import TableMetadata
+from storage.sstable.reader import UnreadableTable
 from tests.harness.collection_model import parsed, use_small_limits
 from tests.meridian_resp.types.test_large_collections import NAMES, Server
 
@@ -116,3 +120,30 @@ def test_maxmemory_covers_the_keys_after_a_damaged_block() -> None:
     server.reply("CONFIG SET maxmemory 100000 maxmemory-policy allkeys-lru")
     trio.run(ValueLoading(server.keyspace, server.reactor).load)
     assert server.reply("DBSIZE") < 600
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_a_damaged_table_does_not_affect_newer_collections(is_missing: bool) -> None:
+    server, value = with_damaged_table(), "x" * 600
+    keys = [f"new:{number}" for number in range(300)]
+    assert replies(server, *[f"HSET {key} a {value} b {value}" for key in keys]) == [2] * 300
+    files = server.files.process_clone()
+    if is_missing:
+        files.unlink(min(name for name in files.names() if name.endswith(".sst")))
+    server = Server(files)
+    assert [server.reply(f"HGET {key} a") for key in keys] == [value] * 300
+
+
+@pytest.mark.parametrize("generation", [5, 6])
+def test_a_damaged_table_fails_for_all_generations_that_it_may_have(generation: int) -> None:
+    owner = metadata_key(0, b"key")
+    start, end = [element_prefix(owner, generation) + bound for bound in ALL_ELEMENTS]
+    metadata = TableMetadata(1, 0, b"", b"\xff", newest_version=5)
+    table = UnreadableTable(metadata, CorruptionError("", None, "planted"))
+    with pytest.raises(CorruptionError) if generation == 5 else nullcontext():
+        assert table.get(start) is None
+    with pytest.raises(CorruptionError) if generation == 5 else nullcontext():
+        assert not list(table.scan(start, end))
+    for bounds in (owner, end), (start, after_prefix(owner)), (start, None):
+        with pytest.raises(CorruptionError):
+            list(table.scan(*bounds))
