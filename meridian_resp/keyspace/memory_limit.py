@@ -5,9 +5,9 @@ eviction is an ordinary deletion in the batch of the tick. Keys are chosen in th
 the cache (see database.py), or in the order of their expiry. The LRU, LFU and random policies all
 use the same approximate LRU.
 
-If no key may be deleted, `is_exceeded` is set, and commands that need memory are refused. If the
-values then exceed the limit by more than 1/16, the excess is kept only on disk. The excess also
-goes to disk while evictions are delayed, but commands are not refused.
+If too few keys may be deleted, `is_exceeded` is set, and commands that need memory are refused. If
+the values then exceed the limit by more than 1/16, the excess is kept only on disk. The excess
+also goes to disk while evictions are delayed, but commands are not refused.
 
 Keys that are only on disk count once they are loaded. Clients may refill freed room before that.
 Loading then continues up to 1/32 above the limit.
@@ -148,7 +148,9 @@ class MemoryLimit:
         self.is_searching = False
         if excess > 0 and self._may_evict:
             chosen, freed = self._choose(excess, added)
-            self.is_exceeded = not (freed or self.is_searching)
+            # Freeing some bytes is not enough: each tick may add a key that can be evicted.
+            has_more = self.is_searching or (len(chosen) >= _EVICTIONS_MAX and freed >= added)
+            self.is_exceeded = freed < excess and not has_more
             self._bytes_before -= freed
             return chosen
         # Evictions that are only delayed are no reason to refuse commands.

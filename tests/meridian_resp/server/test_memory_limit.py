@@ -530,3 +530,14 @@ async def test_loading_pauses_while_no_room_is_freed(
         dropped = counters.evicted_keys
         await trio.sleep(5)
         assert counters.evicted_keys == dropped
+
+
+@pytest.mark.parametrize("policy", ["volatile-lru", "volatile-ttl"])
+def test_writes_are_refused_although_each_tick_has_a_small_key_to_evict(policy: str) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, f"CONFIG SET maxmemory {LIMIT} maxmemory-policy {policy}")
+    for number in range(400):
+        reply = server.ask(client, f"SET key:{number} {VALUE}", f"SET lock:{number} 1 EX 100")
+    assert reply == OOM * 2
+    assert server.node.keyspace.state.cache_bytes < LIMIT * 1.1
