@@ -265,7 +265,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "checks the limit before each command, and refuses to queue any command after MULTI",
         "notices the excess at the end of a tick, so a pipeline can write beyond the limit. Keys "
         "beyond it may be only on disk, where used_memory does not count them. After MULTI, it "
-        "refuses only the commands that need memory",
+        "refuses only the commands that need memory. EXEC is also refused if it would run a "
+        "script or function that may write and lacks the flag allow-oom",
         "A check after each write would slow down all writes. A transaction that reads or deletes "
         "keys adds no data.",
     ),

@@ -17,8 +17,10 @@ from meridian_resp.errors import (
     EXEC_ABORT,
     EXEC_WITHOUT_MULTI,
     NESTED_MULTI,
+    OUT_OF_MEMORY,
     WATCH_IN_MULTI,
     CommandError,
+    exec_aborted,
 )
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
 from meridian_resp.session.handlers import command
@@ -61,6 +63,11 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     session = context.session
     if session.queue is None:
         raise CommandError(EXEC_WITHOUT_MULTI)
+    if context.keyspace.memory_limit.is_exceeded and any(
+        _may_script_get_oom(context, spec, given) for spec, given in session.queue
+    ):
+        give_up(context)  # otherwise only the other commands would take effect
+        raise CommandError(exec_aborted(OUT_OF_MEMORY))
     if not (session.watch_dirty or session.queue_error):
         if context.settings.replicaof and any(
             spec.name in ("replicaof", "slaveof") and is_no_one(given)
@@ -104,6 +111,15 @@ def prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]])
                 database = context.keyspace.state.find_database(context.database.index, key)
                 if database is not None:
                     database.prepare(key, need, whole, is_written=Flag.READONLY not in spec.flags)
+
+
+def _may_script_get_oom(context: Context, spec: CommandSpec, given: list[bytes]) -> bool:
+    if Flag.SCRIPT not in spec.flags or Flag.READONLY in spec.flags:
+        return False
+    script = split_level(given)[1][1]
+    if spec.name == "fcall":
+        return context.server.functions.may_get_oom(script)
+    return context.server.scripts.may_get_oom(script, is_digest=spec.name == "evalsha")
 
 
 def _kinds_of_script(

@@ -25,7 +25,14 @@ from meridian_resp.protocol.replies import (
 )
 from meridian_resp.scripting.catalog import Catalog, Function, Sources, library_name
 from meridian_resp.scripting.library_store import FUNCTIONS, LibraryStore
-from meridian_resp.scripting.scripts import FLAGS, NEGATIVE_KEYS, TOO_MANY_KEYS, Scripts
+from meridian_resp.scripting.scripts import (
+    FLAGS,
+    NEGATIVE_KEYS,
+    TOO_MANY_KEYS,
+    Script,
+    Scripts,
+    may_get_oom,
+)
 from meridian_resp.session.outcomes import Later
 from meridian_resp.transfer.payloads import write_libraries
 
@@ -65,11 +72,18 @@ class FunctionLibraries:
         return self.catalog.call(function, command, count, is_read_only=is_read_only)
 
     def whole_kinds(self, name: bytes) -> frozenset[int]:
-        try:
-            function = self.catalog.functions(self.store.sources()).get(name.lower())
-        except CommandError:
-            function = None  # the call reports it
+        function = self._find(name)
         return frozenset() if function is None else self._scripts.whole_kinds_of(function)
+
+    def may_get_oom(self, name: bytes) -> bool:
+        function = self._find(name)
+        return function is None or may_get_oom(function.flags)
+
+    def _find(self, name: bytes) -> Script | None:
+        try:
+            return self.catalog.functions(self.store.sources()).get(name.lower())
+        except CommandError:
+            return None  # the call reports it
 
     # --- changes ---
 

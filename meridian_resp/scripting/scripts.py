@@ -237,6 +237,13 @@ class Scripts:
             script.whole_kinds = kinds_needed_whole(script.source, self._context.commands)
         return script.whole_kinds
 
+    def may_get_oom(self, given: bytes, *, is_digest: bool) -> bool:
+        source = self.source(given) if is_digest else given
+        try:
+            return may_get_oom(flags_of(source or b""))
+        except CommandError:
+            return True
+
     def has(self, digest: bytes) -> bool:
         return digest.decode("latin-1").lower() in self._scripts
 
@@ -439,6 +446,11 @@ class Scripts:
                     writes_refused("a script was ended because the server is stopping")
                 )
             self.running.end = STOPPED
+
+
+def may_get_oom(flags: ScriptFlag | None) -> bool:
+    """Returns whether a script with these flags, or one of its commands, may be refused."""
+    return flags is None or not flags & (ScriptFlag.ALLOW_OOM | ScriptFlag.NO_WRITES)
 
 
 def flags_of(source: bytes) -> ScriptFlag | None:

@@ -38,6 +38,9 @@ class ScriptPort(Protocol):
     def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
         """Returns the kinds of collections that a script loads; none if it cannot run."""
 
+    def may_get_oom(self, given: bytes, *, is_digest: bool) -> bool:
+        """Returns False if the flags of a script let it run above `maxmemory`."""
+
     def has(self, digest: bytes) -> bool:
         """Returns whether a script is stored."""
 
@@ -62,6 +65,9 @@ class FunctionPort(Protocol):
 
     def whole_kinds(self, name: bytes) -> frozenset[int]:
         """Returns the kinds of collections that a function loads; none if it cannot run."""
+
+    def may_get_oom(self, name: bytes) -> bool:
+        """Returns False if the flags of a function let it run above `maxmemory`."""
 
     def load(self, code: bytes, *, may_replace: bool) -> Outcome:
         """Stores a library; the reply is its name."""

@@ -98,3 +98,15 @@ async def test_a_new_leader_evicts_before_the_expiry_sweep_has_found_the_keys(
     await trio.sleep(2)
     assert await servers.ask(2, f"SET {B} 1") == "OK"
     assert await servers.ask(2, "DBSIZE") < 50
+
+
+async def test_the_leader_refuses_a_transaction_whose_script_may_get_oom(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "noeviction")
+    await servers.ask(1, f"SET {A} {'x' * LIMIT}")
+    script = "return(redis.call('set',KEYS[1],1))"
+    for number in (1, 2):
+        reply = await servers.ask(number, "MULTI", f"DEL {A}", f"EVAL {script} 1 {A}", "EXEC")
+        assert reply.startswith("EXECABORT") and await servers.ask(number, f"EXISTS {A}") == 1
+        assert await servers.ask(number, "MULTI", f"EVAL {script} 1 {B}", "EXEC") == ["OK"]

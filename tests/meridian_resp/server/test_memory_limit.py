@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from unittest.mock import patch
 
 import pytest
@@ -541,3 +542,36 @@ def test_writes_are_refused_although_each_tick_has_a_small_key_to_evict(policy: 
         reply = server.ask(client, f"SET key:{number} {VALUE}", f"SET lock:{number} 1 EX 100")
     assert reply == OOM * 2
     assert server.node.keyspace.state.cache_bytes < LIMIT * 1.1
+
+
+@pytest.mark.parametrize(
+    ("call", "may_run"),
+    [
+        (["EVAL", "return redis.call('lpush', 'done', 'a')"], False),
+        (["EVAL", "#!lua\nreturn 1"], False),
+        (["EVAL", "#!lua flags=allow-oom\nreturn 1"], True),
+        (["EVAL", "#!lua flags=no-writes\nreturn 1"], True),
+        (["EVAL_RO", "return 1"], True),
+        (["EVALSHA", hashlib.sha1(b"#!lua\nreturn 2").hexdigest()], False),
+        (["EVALSHA", hashlib.sha1(b"#!lua flags=allow-oom\nreturn 2").hexdigest()], True),
+        (["FCALL", "plain"], False),
+        (["FCALL", "allowed"], True),
+    ],
+)
+def test_a_transaction_is_refused_whole_if_its_script_may_get_oom(
+    call: list[str], may_run: bool
+) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    library = """#!lua name=jobs
+        local function one() return 1 end
+        redis.register_function('plain', one)
+        redis.register_function{function_name='allowed', callback=one, flags={'allow-oom'}}"""
+    server.ask(client, request("FUNCTION", "LOAD", library))
+    for flags in ("", " flags=allow-oom"):
+        server.ask(client, request("SCRIPT", "LOAD", f"#!lua{flags}\nreturn 2"))
+    server.ask(client, "RPUSH jobs a", "CONFIG SET maxmemory 1")
+    server.ask(client, "MULTI", "LPOP jobs", request(*call, 0))
+    aborted = b"-EXECABORT Transaction discarded because of: " + OOM[1:]
+    assert server.ask(client, "EXEC").startswith(b"*2\r\n$1\r\na\r\n:" if may_run else aborted)
+    assert server.ask(client, "LLEN jobs") == b":%d\r\n" % (not may_run)
