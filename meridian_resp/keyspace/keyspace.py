@@ -507,7 +507,7 @@ class Keyspace:
 
     def _prepare_commit(self) -> None:
         """Evicts keys above `maxmemory`, and writes the records of changed keys."""
-        if self.memory_limit.bytes_max:
+        if self.memory_limit.bytes_max and not self._abandoned:
             evicted = self.memory_limit.choose_evictions()
             for database, key in evicted:
                 self.effects.evict(database, key)

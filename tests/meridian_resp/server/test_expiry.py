@@ -256,14 +256,17 @@ async def test_the_sweep_follows_swapped_databases(autojump_clock: object, index
 async def test_a_key_expires_after_its_eviction_was_undone(
     autojump_clock: object, write: str
 ) -> None:
-    async with serving(transaction_size_max_bytes=1 << 16) as server:
+    async with serving() as server:
         client = LiveClient(server.io.connect())
         await client.ask("CONFIG SET maxmemory 100000 maxmemory-policy volatile-ttl")
         await trio.sleep(1)
         await client.ask("SET a 1 PX 500")
+        fault = FailWhile(errno.ENOSPC, lambda operation, name: name.endswith(".wal"))
+        server.files.on_call = fault
         reply = await client.ask(write, "EVAL redis.call('set','k',('x'):rep(2e5)) 0")
         assert reply.startswith(b"-") and keys_left(server) == 1
-        await trio.sleep(2)
+        fault.active = False
+        await trio.sleep(10)
         assert keys_left(server) == 0
 
 

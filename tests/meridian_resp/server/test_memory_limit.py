@@ -575,3 +575,15 @@ def test_a_transaction_is_refused_whole_if_its_script_may_get_oom(
     aborted = b"-EXECABORT Transaction discarded because of: " + OOM[1:]
     assert server.ask(client, "EXEC").startswith(b"*2\r\n$1\r\na\r\n:" if may_run else aborted)
     assert server.ask(client, "LLEN jobs") == b":%d\r\n" % (not may_run)
+
+
+def test_a_script_that_is_undone_evicts_nothing() -> None:
+    server = SimulatedServer(transaction_size_max_bytes=1 << 20).open()
+    client, watcher = server.connect(), server.connect()
+    server.ask(client, f"CONFIG SET maxmemory {LIMIT} maxmemory-policy allkeys-lru")
+    fill(server, client, 0, 100)
+    server.ask(watcher, request("WATCH", *[f"key:{number}" for number in range(100)]))
+    script = "for n = 1, 9 do redis.call('set', n, string.rep('x', 200000)) end"
+    assert b"was undone" in server.ask(client, request("EVAL", script, 0))
+    assert b"evicted_keys:0\r\n" in server.ask(client, "INFO stats")
+    assert server.ask(watcher, "MULTI", "EXEC") == b"+OK\r\n*0\r\n"
