@@ -15,6 +15,7 @@ import trio
 
 from cluster.overview import Event
 from cluster.replication.messages import Comparison
+from cluster.slots import SLOT_COUNT
 from meridian_resp.commands.client import client_line
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, storage_options
@@ -228,6 +229,8 @@ class Node:
         for wakeup in self._map_changed:
             wakeup.ring()
         if self.keyspace.memory_limit.bytes_max:
+            if self.keyspace.memory_limit.bytes_max != self._memory_bytes_max():
+                self._take_memory_limit()
             self.value_loading.wake()
 
     def _build_reactor(self) -> None:
@@ -344,11 +347,20 @@ class Node:
         self.keyspace.cache_bytes_max = self.settings.share(self.settings.cache_size_mb << 20)
 
     def _take_memory_limit(self) -> None:
-        settings, limit = self.settings, self.keyspace.memory_limit
-        bytes_max = 0 if settings.replicaof else settings.maxmemory_bytes  # the primary evicts
-        limit.set(settings.share(bytes_max), settings.maxmemory_policy)
+        self.keyspace.memory_limit.set(self._memory_bytes_max(), self.settings.maxmemory_policy)
         self.dispatcher.follow_memory()
         self.value_loading.wake()
+
+    def _memory_bytes_max(self) -> int:
+        """Returns this node's part of `maxmemory`.
+
+        A worker gets more than an equal part while it leads more slots. Otherwise it would evict
+        the keys that are about to move to a new worker.
+        """
+        total = 0 if self.settings.replicaof else self.settings.maxmemory_bytes  # primaries evict
+        served = self.serving.replicas.served.values() if self.serving else ()
+        slots = sum([len(partition.slots) for partition in served])
+        return max(self.settings.share(total), total * slots // SLOT_COUNT)
 
     def _take_sizes(self) -> None:
         self.keyspace.key_bytes_max = self.settings.key_size_max_bytes

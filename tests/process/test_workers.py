@@ -497,6 +497,24 @@ def test_a_signal_after_shutdown_lets_the_workers_sync_their_logs(tmp_path: Path
     assert server.log.read_text().count("The log is synced and closed") == 2
 
 
+def test_more_workers_evict_no_keys_that_fit(tmp_path: Path) -> None:
+    server, limit = Server(tmp_path), ("--maxmemory", "4mb", "--maxmemory-policy", "allkeys-lru")
+    values = {f"key:{number}": bytes(1000) for number in range(2500)}
+    with running(server.directory / "worker-1", *limit) as single:
+        with redis.Redis("127.0.0.1", single.port) as client:
+            assert client.mset(values)
+        assert single.stop() == 0
+    with server.running(2, *limit), server.client() as client:
+        wait_until(lambda: server.own_keys(2) > 500, 90, "the new worker has keys")
+        assert client.exists(*values) == len(values)
+
+        def has_equal_parts() -> bool:
+            client.mset({f"more:{number}": bytes(1000) for number in range(5000)})
+            return 3 << 20 < client.info()["used_memory"] < 4.4 * (1 << 20)
+
+        wait_until(has_equal_parts, 90, "the server is within its limit")
+
+
 @pytest.mark.extended
 def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) -> None:
     server = Server(tmp_path)
