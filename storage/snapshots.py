@@ -96,6 +96,7 @@ class Snapshots:
 
     Attributes:
         waiters: number of installations and digests that wait for the compactor or use it.
+        recovered: number of damaged tables that `find_lost_slots` could read completely.
     """
 
     def __init__(
@@ -110,7 +111,7 @@ class Snapshots:
         sync: Callable[[], Awaitable[None]],
         on_waiters: Callable[[], None],
     ) -> None:
-        self.waiters = 0
+        self.waiters = self.recovered = 0
         self._store = store
         self._groups = groups
         self._tables = tables
@@ -219,11 +220,24 @@ class Snapshots:
             await self.remove(written)
 
     async def find_lost_slots(self) -> Slots:
-        """Returns the unreadable slots of all tables with known damage."""
+        """Returns the unreadable slots of all tables with known damage.
+
+        A table that turns out to be readable no longer counts as damaged.
+        """
         numbers = self._tables.damaged_numbers()
         self._lost = {number: slots for number, slots in self._lost.items() if number in numbers}
         tables = [self._tables.table(number).metadata for number in numbers]
-        return other_slots([other_slots([await self._lost_slots(table) for table in tables])])
+        return other_slots([other_slots([await self._examine(table) for table in tables])])
+
+    async def _examine(self, table: TableMetadata) -> Slots:
+        lost = await self._lost_slots(table)
+        is_damaged = table.number in self._tables.damaged_numbers()
+        if not lost and is_damaged and isinstance(self._tables.table(table.number), Table):
+            self._lost.pop(table.number, None)
+            self._tables.damage.forget(table_name(table.number))
+            self.recovered += 1
+            self._compactor.wakeup.ring()
+        return lost
 
     async def _lost_slots(self, table: TableMetadata) -> Slots:
         lost = self._lost.get(table.number)

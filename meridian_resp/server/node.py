@@ -471,7 +471,8 @@ class Node:
         if now_s >= self._starting_until_s:
             self._end_start()
         if self.serving is not None:
-            self._forget_repaired_failures(self.serving.replicas.transfers.repaired)
+            repaired = self.serving.replicas.transfers.repaired
+            self._forget_repaired_failures(repaired + self.engine.snapshots.recovered)
         self.listeners.accept_again()
         self.listeners.close_stalled()
         self.output.close_slow(now_s)
@@ -490,7 +491,7 @@ class Node:
             self.reactor.end_tick()
 
     def _forget_repaired_failures(self, repaired: int) -> None:
-        """Lets the health checks succeed again once repairs have replaced all damaged tables."""
+        """Lets the health checks succeed again once damaged tables are replaced or readable."""
         if repaired != self._repaired and not self.engine.statistics().damaged_tables:
             self._repaired = repaired
             self.accounting.read_failures, self.accounting.last_read_failure = 0, ""

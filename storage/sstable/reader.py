@@ -503,6 +503,11 @@ class KnownDamage:
             self.tables[error.name] = error
             logger.error("%s. Commands that need it fail. See docs/recovery.md", error)
 
+    def forget(self, name: str) -> None:
+        """Records that a table can be read completely again."""
+        del self.tables[name]
+        logger.warning("%s can be read again. Check the disk for errors", name)
+
     def note_harmless(self, error: CorruptionError) -> None:
         """Records that the filter or index of a table is damaged."""
         if error.name not in self.harmless:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 
 import attrs
 import pytest
@@ -136,24 +137,42 @@ async def test_a_damaged_table_of_several_partitions_is_replaced(
         assert set(reads) == {"new" * 100}
 
 
+async def damage_block(autojump_clock: Clock, servers: JoinedServers) -> Callable[[], object]:
+    """Restarts server 1 with damage in the value of `A`; returns a function that undoes it."""
+    await servers.ask(1, f"SET {A} {'x' * 3000}")
+    await trio.sleep(1)
+    await servers.ask(1, "SAVE")
+    files = servers[1].files
+    name = max(name for name in files.names() if name.endswith(".sst"))
+    offset = files.read(name).index(b"x" * 100)
+    files.open_append(name).write_at(offset, bytes(100))
+    servers.kill(1)
+    await servers.start(1)
+    await servers.settle()
+    servers[1].cluster.views = [member(number) for number in KEYS]
+    assert not health(servers[1].node)
+    return partial(servers[1].files.open_append(name).write_at, offset, b"x" * 100)
+
+
 async def test_a_node_is_healthy_again_after_its_repair(autojump_clock: Clock) -> None:
     async with joined() as servers:
-        await servers.ask(1, f"SET {A} {'x' * 3000}")
-        await trio.sleep(1)
-        await servers.ask(1, "SAVE")
-        files = servers[1].files
-        name = max(name for name in files.names() if name.endswith(".sst"))
-        files.open_append(name).write_at(files.read(name).index(b"x" * 100), bytes(100))
-        servers.kill(1)
-        await servers.start(1)
-        await servers.settle()
-        servers[1].cluster.views = [member(number) for number in KEYS]
-        assert not health(servers[1].node)
+        await damage_block(autojump_clock, servers)
         assert "is damaged" in await servers.ask(1, f"GET {A}")
         assert health(servers[1].node)
         await wait_until(autojump_clock, lambda: not health(servers[1].node))
         assert repaired(servers)[0]
         assert "meridian_read_failures:0" in await servers.ask(1, "INFO persistence")
+
+
+async def test_a_read_error_that_does_not_recur_is_forgotten(autojump_clock: Clock) -> None:
+    async with joined() as servers:
+        undo = await damage_block(autojump_clock, servers)
+        assert "is damaged" in await servers.ask(1, f"GET {A}")
+        undo()
+        await wait_until(autojump_clock, lambda: not health(servers[1].node))
+        assert not servers[1].engine.statistics().damaged_tables
+        assert repaired(servers) == [0, 0, 0]
+        assert await servers.ask(1, f"STRLEN {A}") == 3000
 
 
 async def test_a_node_that_missed_more_than_the_backlog_gets_snapshots(
