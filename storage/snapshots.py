@@ -230,9 +230,13 @@ class Snapshots:
         return other_slots([other_slots([await self._examine(table) for table in tables])])
 
     async def _examine(self, table: TableMetadata) -> Slots:
+        if table.number not in self._tables.damaged_numbers():
+            return ()  # it was replaced meanwhile
+        if not isinstance(self._tables.table(table.number), Table):
+            # It could not be opened, so its reads fail even if the file is readable by now.
+            return _slots_between([(table.smallest, table.largest)])
         lost = await self._lost_slots(table)
-        is_damaged = table.number in self._tables.damaged_numbers()
-        if not lost and is_damaged and isinstance(self._tables.table(table.number), Table):
+        if not lost and table.number in self._tables.damaged_numbers():
             self._lost.pop(table.number, None)
             self._tables.damage.forget(table_name(table.number))
             self.recovered += 1
@@ -615,11 +619,14 @@ def _read_lost_slots(files: FileSystem, table: TableMetadata) -> Slots:
     with suppress(CorruptionError):
         loss = Table(files, table_name(table.number), table, None).loss()
         lost = [(part.start, part.end) for part in loss.ranges]
+    return _slots_between(lost)
 
+
+def _slots_between(bounds: Sequence[tuple[bytes, bytes]]) -> Slots:
     def slot(key: bytes) -> int:
         # A one-byte bound 0xNN sorts before all keys of slot 0xNN00, so use the slot before it.
         return min(
             max(0, int.from_bytes(key[:2].ljust(2, b"\0")) - (len(key) < 2)), SLOT_COUNT - 1
         )
 
-    return tuple([(slot(start), slot(end)) for start, end in lost])
+    return tuple([(slot(start), slot(end)) for start, end in bounds])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from collections.abc import Callable
 from functools import partial
@@ -15,6 +16,7 @@ from meridian_resp.server.http_wiring import health
 from storage.keys import metadata_key
 from storage.records import encode_string, encode_tombstone
 from storage.sstable.metadata import TableMetadata
+from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import member, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.sim.replication.maps import Maps
@@ -173,6 +175,25 @@ async def test_a_read_error_that_does_not_recur_is_forgotten(autojump_clock: Clo
         assert not servers[1].engine.statistics().damaged_tables
         assert repaired(servers) == [0, 0, 0]
         assert await servers.ask(1, f"STRLEN {A}") == 3000
+
+
+async def test_a_table_that_could_not_be_opened_once_is_replaced(autojump_clock: Clock) -> None:
+    async with joined() as servers:
+        await servers.ask(1, *[f"SET {key} value" for key in MANY])
+        await trio.sleep(1)
+        await servers.ask(1, "SAVE")
+        files, records, boot = servers.back_up(1)
+        servers.kill(1)
+        files.on_call = FailWhile(errno.EIO, lambda operation, name: operation == "map")
+        servers.restore(1, (files, records, boot))
+        await servers.start(1)
+        files.on_call = None
+        engine = servers[1].engine
+        assert engine.statistics().damaged_tables
+        await wait_until(autojump_clock, lambda: not engine.statistics().damaged_tables)
+        await servers.settle()
+        reads = await servers.connect(1).pipeline(*[f"GET {key}" for key in MANY])
+        assert set(reads) == {"value"}
 
 
 async def test_a_node_that_missed_more_than_the_backlog_gets_snapshots(
