@@ -78,6 +78,12 @@ class Accounting:
         counts[code] = counts.get(code, 0) + 1
         return error(text)
 
+    def count_read_failure(self, failure: Exception) -> bytes:
+        """Counts a command that could not read its data; returns the error reply."""
+        self.read_failures += 1
+        self.last_read_failure = str(failure)
+        return self.count_error(f"ERR storage can't be read: {failure}")
+
     def report_slow(
         self, session: Session, flags: Flag, arguments: list[bytes], took_s: float
     ) -> None:

@@ -709,9 +709,7 @@ class Dispatcher:
                 else self.accounting.count_error(failure.text)
             )
         if isinstance(failure, StorageError):
-            self.accounting.read_failures += 1
-            self.accounting.last_read_failure = str(failure)
-            return self.accounting.count_error(f"ERR storage can't be read: {failure}")
+            return self.accounting.count_read_failure(failure)
         report_fault(failure, runnable.name)
         kind = type(failure).__name__
         return self.accounting.count_error(

@@ -27,11 +27,12 @@ from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, RunAgain, Slices
 from meridian_resp.session.registry import WRITING
 from meridian_resp.session.session import ReplyMode, Session
-from storage import StorageError
+from storage.errors import CorruptionError, StorageError
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.jobs import Job, NotInMemory
     from meridian_resp.protocol.replies import Reply
+    from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.blocked_clients import BlockedClients, BlockedCommand
     from meridian_resp.server.output import Output
     from meridian_resp.session.context import Context
@@ -108,8 +109,9 @@ _Work = Union[Slices, Load]
 class LongCommands:
     """Runs long commands. `step` is called in every tick; `run` owns the nursery of the tasks."""
 
-    def __init__(self, context: Context, output: Output) -> None:
+    def __init__(self, context: Context, output: Output, accounting: Accounting) -> None:
         self._context = context
+        self._accounting = accounting
         self._output = output
         #: Replies of commands that have ended, to be sent in this tick.
         self.ended: list[tuple[Session, Reply | RunAgain]] = []
@@ -248,7 +250,7 @@ class LongCommands:
         except Exception as failure:
             context.effects.clear()
             work.steps.close()
-            reply = _outcome_of(failure)
+            reply = self._outcome_of(failure)
             has_more = False
         work.took_s += time.perf_counter() - started
         if not has_more:
@@ -280,7 +282,7 @@ class LongCommands:
             completed.append(load)
             return False
         except Exception as failure:
-            reply = _error_of(failure)
+            reply = self._error_of(failure)
             if load.blocked is None:
                 # Running the command again would cause the same error, so reply with the error and
                 # skip the command.
@@ -332,7 +334,7 @@ class LongCommands:
             try:
                 reply = await later.work()
             except Exception as failure:
-                reply = _error_of(failure)
+                reply = self._error_of(failure)
         self._scopes.pop(session, None)
         if not scope.cancelled_caught:
             # The session's next commands run immediately, which is allowed only within a tick.
@@ -348,7 +350,7 @@ class LongCommands:
             try:
                 later.before_reply()
             except (RunAgain, CommandError) as failure:
-                self._complete(turns, session, _outcome_of(failure))
+                self._complete(turns, session, self._outcome_of(failure))
                 return
         if later.conclude is not None and reply is None and not session.is_gone:
             reply = self._conclude(session, later.conclude)
@@ -362,7 +364,7 @@ class LongCommands:
             context.keyspace.apply()
         except Exception as failure:
             context.effects.clear()
-            return _error_of(failure)
+            return self._error_of(failure)
         return reply
 
     def _complete(self, turns: TurnsPort, session: Session, reply: Reply | RunAgain) -> None:
@@ -387,6 +389,23 @@ class LongCommands:
         if session.tracking is not None:
             self._context.server.tracking.end_command(session.tracking)
 
+    def _outcome_of(self, failure: Exception) -> bytes | RunAgain:
+        if isinstance(failure, RunAgain):
+            # The traceback would form a reference cycle with the frame of the caller.
+            return RunAgain(failure.arguments)
+        return self._error_of(failure)
+
+    def _error_of(self, failure: Exception) -> bytes:
+        """Returns the error reply for an exception of a long command."""
+        if isinstance(failure, CommandError):
+            return error(failure.text)
+        if isinstance(failure, CorruptionError):
+            return self._accounting.count_read_failure(failure)
+        if isinstance(failure, StorageError):
+            return error(f"ERR {failure}")
+        report_fault(failure, "a long command")
+        return error(f"ERR internal error ({type(failure).__name__})")
+
 
 def is_starving(session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:
     """Returns whether a command must get its data at once, while other clients wait.
@@ -399,18 +418,3 @@ def is_starving(session: Session, spec: CommandSpec, arguments: list[bytes]) -> 
         return False
     commands = session.queue or [(spec, arguments)]
     return excess > sum([len(keys_of(one, split_level(given)[1])) for one, given in commands])
-
-
-def _outcome_of(failure: Exception) -> bytes | RunAgain:
-    # The traceback would form a reference cycle with the frame of the caller.
-    return RunAgain(failure.arguments) if isinstance(failure, RunAgain) else _error_of(failure)
-
-
-def _error_of(failure: Exception) -> bytes:
-    """Returns the error reply for an exception of a long command."""
-    if isinstance(failure, CommandError):
-        return error(failure.text)
-    if isinstance(failure, StorageError):
-        return error(f"ERR {failure}")
-    report_fault(failure, "a long command")
-    return error(f"ERR internal error ({type(failure).__name__})")

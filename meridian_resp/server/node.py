@@ -158,7 +158,6 @@ class Node:
             find_writer=self.context.find_writer, find_session=self.find_session,
             mark_dirty=self.output.mark_dirty, request_tick=self.output.request_tick,
         )  # fmt: skip
-        self.long_commands = LongCommands(self.context, self.output)
         self._sync_wanted = Wakeup()
         self._map_changed = Wakeup(), Wakeup()
         self._build_turns(cluster)
@@ -184,6 +183,7 @@ class Node:
         self.accounting = Accounting(
             self.context, self.conditions, self.slow_log, self.latency, output
         )
+        self.long_commands = LongCommands(self.context, output, self.accounting)
         self.dispatcher = Dispatcher(
             self.context,
             self.runnables,

@@ -115,6 +115,12 @@ def with_damaged_table() -> Server:
     return Server(files)
 
 
+def test_a_read_error_of_a_long_command_is_reported_like_others() -> None:
+    server = with_damaged_table()
+    assert str(server.reply("KEYS *")).startswith("ERR storage can't be read: table_")
+    assert "meridian_read_failures:1" in server.reply("INFO persistence")
+
+
 def test_maxmemory_covers_the_keys_after_a_damaged_block() -> None:
     server = with_damaged_table()
     server.reply("CONFIG SET maxmemory 100000 maxmemory-policy allkeys-lru")
