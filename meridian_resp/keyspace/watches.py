@@ -155,11 +155,11 @@ def watched_version(database: Database, key: bytes) -> int:
 
 def key_version(database: Database, key: bytes) -> int:
     """Returns the version of a key, including uncommitted writes of this tick."""
-    start = database.storage_key(key)
-    for storage_key, record in database.scan(start, start + b"\0"):
-        if storage_key == start:
-            return version_of(record)
-    return 0
+    state, storage_key = database.state, database.storage_key(key)
+    state.write_changes()
+    # A scan would also read the older tables, which may be damaged.
+    record = dict(database.unapplied().entries).get(storage_key) or state.store.get(storage_key)
+    return version_of(record) if record else 0
 
 
 def _is_expired(database: Database, key: bytes) -> bool:

@@ -140,6 +140,15 @@ def test_a_damaged_table_does_not_affect_newer_collections(is_missing: bool) -> 
     assert [server.reply(f"HGET {key} a") for key in keys] == [value] * 300
 
 
+def test_a_damaged_table_does_not_hide_the_version_of_a_newer_key() -> None:
+    """WATCH in a cluster and MIGRATE need the version, too."""
+    server = with_damaged_table()
+    server.reply("SET new 1")
+    files = server.files.process_clone()
+    files.unlink(min(name for name in files.names() if name.endswith(".sst")))
+    assert Server(files).reply("OBJECT IDLETIME new") == 0
+
+
 @pytest.mark.parametrize("generation", [5, 6])
 def test_a_damaged_table_fails_for_all_generations_that_it_may_have(generation: int) -> None:
     owner = metadata_key(0, b"key")
