@@ -25,7 +25,9 @@ from storage.sstable.reader import Table, UnreadableTable
 def doubtful(table: Table | UnreadableTable, lost: KeyRange, older: ReadView) -> Iterator[bytes]:
     """Yields the keys of older records that lost records may have replaced."""
     for key, record in older.scan(lost.start, lost.end):
-        if not is_tombstone(record) and table.may_contain(key):
+        if is_tombstone(record) or table.metadata.predates(key, key):
+            continue
+        if table.may_contain(key):
             yield key
 
 

@@ -12,8 +12,12 @@ import trio
 from meridian_resp.keyspace.collection import ALL_ELEMENTS
 from meridian_resp.server.value_loading import ValueLoading
 from storage import WriteBatch
+from storage.compaction.salvage import doubtful
 from storage.errors import CorruptionError
-from storage.keys import after_prefix, element_prefix, metadata_key
+from storage.keys import after_prefix, element_key, element_prefix, metadata_key
+from storage.memtable import Memtable
+from storage.read_view import ReadView
+from storage.records import encode_string
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import UnreadableTable
 from tests.harness.collection_model import parsed, use_small_limits
@@ -147,6 +151,20 @@ def test_a_damaged_table_does_not_hide_the_version_of_a_newer_key() -> None:
     files = server.files.process_clone()
     files.unlink(min(name for name in files.names() if name.endswith(".sst")))
     assert Server(files).reply("OBJECT IDLETIME new") == 0
+
+
+@pytest.mark.parametrize("generation", [5, 6])
+def test_accepting_a_loss_spares_collections_that_are_newer_than_the_table(
+    generation: int,
+) -> None:
+    """A deeper level can have newer records, for example those of a snapshot."""
+    key = element_key(metadata_key(0, b"key"), generation, 1, b"member")
+    deeper = Memtable()
+    deeper.apply([(key, encode_string(generation, b""))])
+    metadata = TableMetadata(1, 0, b"", b"\xff", newest_version=5)
+    table = UnreadableTable(metadata, CorruptionError("", None, "planted"))
+    (lost,) = table.loss().ranges
+    assert list(doubtful(table, lost, ReadView([deeper]))) == ([key] if generation == 5 else [])
 
 
 @pytest.mark.parametrize("generation", [5, 6])
