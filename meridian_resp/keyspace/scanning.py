@@ -164,7 +164,9 @@ def walk_in_slices(
         except StorageError:
             if not skips_damage:
                 raise
-            start = _next_slot(storage_key)
+            # The database may be a partition that begins in a later slot.
+            firsts = (first for _, first, _ in database.parts(storage_key, SYSTEM_PREFIX))
+            start = _next_slot(next(firsts, storage_key))
         # Otherwise the iterator would keep a flushed memtable alive, which would then be freed all
         # at once.
         del walk

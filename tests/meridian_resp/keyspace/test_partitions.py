@@ -17,6 +17,7 @@ from storage.entry_format import (
     encode_effects,
     next_keyspace,
 )
+from storage.errors import CorruptionError
 from storage.group_log import GroupLog
 from storage.group_state import GroupState
 from storage.keys import slot_of
@@ -171,3 +172,19 @@ def test_flushing_gives_each_partition_a_new_keyspace(node: Node) -> None:
         KeyCounts(next_keyspace(1), 0, 0),
         KeyCounts(next_keyspace(1), 1, 0),
     ]
+
+
+def test_a_walk_past_damage_tries_only_the_slots_of_its_partition(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node, tried = Node(), []
+    node.put(b"a", b"1")
+
+    def failing(start: bytes, *_: object) -> None:
+        tried.append(start)
+        raise CorruptionError("", None, "planted")
+
+    monkeypatch.setattr(node.store, "scan_keys", failing)
+    for _ in walk_in_slices(node.databases[1], lambda *_: None, skips_damage=True):
+        pass
+    assert len(tried) == sum(last + 1 - first for first, last in SLOTS[1])
