@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import logging
 import os
 import signal
@@ -19,6 +20,8 @@ def main(arguments: list[str] | None = None) -> int:
     # Set before other modules are imported, so that Ctrl-C prints no traceback.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, _end_at_once)
+        # Python removes handlers while it exits. A signal would then replace the exit code.
+        atexit.register(signal.signal, number, signal.SIG_IGN)
     from meridian_resp.config.command_line import (
         Action,
         full_help_text,

@@ -16,7 +16,7 @@ logger = logging.getLogger("meridian")
 def stop_on_signal(stop: Callable[[], None], is_stuck: Callable[[], bool] = lambda: False) -> None:
     """Makes Trio's loop call `stop` after the first signal. The former handlers get later ones.
 
-    The handlers stay until the process ends. A service manager sends SIGTERM right after its stop
+    The handlers stay until Python exits. A service manager sends SIGTERM right after its stop
     command, so the first signal can arrive at any point of a shutdown, and must not cut it short.
 
     Signals that arrive before `stop` is called count as one, because a wrapper may pass on a

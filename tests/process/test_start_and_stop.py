@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -42,6 +43,22 @@ def test_a_signal_during_the_start(number: signal.Signals, tmp_path: Path) -> No
     told = "".join(server.log)
     assert f"Ended immediately by {number.name}" in told
     assert "Traceback" not in told
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_while_python_exits_keeps_the_exit_code(number: signal.Signals) -> None:
+    """Python removes its signal handlers before it frees the objects of modules."""
+    program = f"""if True:
+        import os, sys
+        from meridian_resp.__main__ import main
+
+        class Late:
+            def __del__(self, kill=os.kill, process=os.getpid()):
+                kill(process, {number.value})
+
+        late = Late()
+        sys.exit(main(["--version"]))"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_S)
 
 
 def test_a_second_signal_ends_the_process_in_an_endless_script(tmp_path: Path) -> None:
