@@ -100,9 +100,15 @@ class Catalog:
         return sources
 
     def checked_stored(self, sources: Sources) -> Sources:
-        """Like `checked`, but accepts libraries that do not load, so that their code is kept."""
+        """Like `checked`, but accepts libraries that do not load even alone, to keep their code.
+
+        One that only lacks memory could displace others, or load later with a duplicate name.
+        """
         _check_size(sources)
         self.functions(sources)
+        for name in list(self.failures):
+            if self.functions({name: sources[name]}):
+                raise CommandError("ERR The libraries together exceed the memory limit of scripts")
         return sources
 
     def call(

@@ -122,6 +122,29 @@ async def test_a_joining_node_drops_no_library_because_one_does_not_load(
         assert "'large' does not load" in await servers.ask(2, "FCALL large 0")
 
 
+async def test_a_joining_node_does_not_take_the_memory_of_a_library_of_the_cluster(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def load_large(name: str) -> bytes:
+        code = f"""#!lua name={name}
+            local parts, text = {{}}, '{name}'
+            for i = 1, 16 do text = text .. text end
+            for i = 1, 150 do parts[i] = text .. i end
+            redis.register_function('{name}', function() return #parts end)"""
+        return request("FUNCTION", "LOAD", code)
+
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 16 << 20)
+    async with joined(4) as servers:
+        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
+        servers.commit_libraries_at_once()
+        assert await servers.ask(1, load_large("z")) == "z"
+        servers[4].cluster.set_map(None)
+        assert await servers.ask(4, load_large("a")) == "a"
+        servers[4].cluster.set_map(servers.map)
+        await trio.sleep(3)
+        assert await servers.ask(2, "FCALL z 0") == 150
+
+
 def library_of(name: str, doublings: int) -> str:
     return f"""#!lua name={name}
         local text = '{name[0]}'
