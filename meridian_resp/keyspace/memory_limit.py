@@ -54,7 +54,7 @@ class MemoryLimit:
 
     Attributes:
         bytes_max: the limit; 0 for none.
-        is_exceeded: there is no room for another key, and no key may be deleted.
+        is_exceeded: there is no room for another key, and too few keys may be deleted.
         is_searching: the last tick stopped at outdated items of the expiry index. The next one
             continues the search for keys to evict.
     """
