@@ -25,7 +25,7 @@ from meridian_resp.protocol.replies import Reply, array, bulk, integer
 from meridian_resp.session.session import InternalSession
 from meridian_resp.transfer.backups import Continuation, Opened
 from storage.codec import checksum
-from storage.errors import StorageError, WriteRefusedError
+from storage.errors import CorruptionError, StorageError, WriteRefusedError
 from storage.keys import SYSTEM_PREFIX
 from storage.wakeup import Wakeup
 
@@ -197,6 +197,11 @@ class Backups:
                 if backup.is_over:
                     raise CommandError(_NOT_OPEN)
             backup.next_number = number + 1
+        except CorruptionError as failure:
+            if failure.name in self._context.server.storage_statistics().damaged_tables:
+                raise
+            # The pinned table was replaced, so no repair would end a failure of the health checks.
+            raise CommandError(f"ERR {failure}") from None
         finally:
             if is_last or backup.next_number is None:
                 backup.is_over = True

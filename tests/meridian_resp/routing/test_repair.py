@@ -10,8 +10,10 @@ from functools import partial
 import attrs
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
+from cluster.metadata.libraries import INDEXES_PROTOCOL
 from meridian_resp.server.http_wiring import health
 from storage.keys import metadata_key
 from storage.records import encode_string, encode_tombstone
@@ -164,6 +166,24 @@ async def test_a_node_is_healthy_again_after_its_repair(autojump_clock: Clock) -
         await wait_until(autojump_clock, lambda: not health(servers[1].node))
         assert repaired(servers)[0]
         assert "meridian_read_failures:0" in await servers.ask(1, "INFO persistence")
+
+
+@pytest.mark.parametrize("is_repaired", [False, True])
+async def test_a_backup_makes_a_node_unhealthy_only_until_its_repair(
+    autojump_clock: Clock, is_repaired: bool
+) -> None:
+    """An open backup still reads the table that the repair has replaced."""
+    async with joined() as servers:
+        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
+        await damage_block(autojump_clock, servers)
+        client = servers.connect(1)
+        identifier = json.loads(await client.ask("MERIDIAN BACKUP-OPEN 0"))["identifier"]
+        if is_repaired:
+            await servers.ask(1, f"GET {A}")
+            await wait_until(autojump_clock, lambda: not health(servers[1].node))
+            await servers.settle()
+        assert "is damaged" in await client.ask(f"MERIDIAN BACKUP-READ 0 {identifier} 0")
+        assert servers[1].node.accounting.read_failures == (not is_repaired)
 
 
 async def test_a_read_error_that_does_not_recur_is_forgotten(autojump_clock: Clock) -> None:
