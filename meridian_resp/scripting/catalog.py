@@ -102,12 +102,17 @@ class Catalog:
     def checked_stored(self, sources: Sources) -> Sources:
         """Like `checked`, but accepts libraries that do not load even alone, to keep their code.
 
-        One that only lacks memory could displace others, or load later with a duplicate name.
+        The last library is the new one. It is refused if it adds a lack of memory, or shares a
+        function name with a library that only lacks memory and so may load later.
         """
         _check_size(sources)
-        self.functions(sources)
-        for name in list(self.failures):
-            if self.functions({name: sources[name]}):
+        names, failures = set(self.functions(sources)), self.failures
+        if failures:
+            self.functions(dict(list(sources.items())[:-1]))
+        former = self.failures
+        for name in failures:
+            alone = self.functions({name: sources[name]})
+            if alone and (name not in former or not names.isdisjoint(alone)):
                 raise CommandError("ERR The libraries together exceed the memory limit of scripts")
         return sources
 

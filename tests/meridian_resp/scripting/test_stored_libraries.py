@@ -145,6 +145,28 @@ async def test_a_joining_node_does_not_take_the_memory_of_a_library_of_the_clust
         assert await servers.ask(2, "FCALL z 0") == 150
 
 
+@pytest.mark.parametrize("function", ["f", "b"])
+async def test_a_joining_node_adds_a_library_although_one_of_the_cluster_lacks_memory(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, function: str
+) -> None:
+    """But not with a function name of that library, which may load later."""
+    async with joined(4) as servers:
+        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
+        servers.commit_libraries_at_once()
+        for name in "ab":
+            assert await servers.ask(1, request("FUNCTION", "LOAD", library_of(name, 22))) == name
+        servers[4].cluster.set_map(None)
+        code = f"#!lua name=own\nredis.register_function('{function}', function() return 1 end)"
+        assert await servers.ask(4, request("FUNCTION", "LOAD", code)) == "own"
+        monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 12 << 20)
+        # This replaces the interpreter of the node, as a restart would.
+        await servers.ask(4, request("FUNCTION", "LOAD", library_of("huge", 32)))
+        servers[4].cluster.set_map(servers.map)
+        await trio.sleep(3)
+        assert await servers.ask(2, "FCALL a 0") == 1 << 22
+        assert (await servers.ask(2, f"FCALL {function} 0") == 1) == (function == "f")
+
+
 def library_of(name: str, doublings: int) -> str:
     return f"""#!lua name={name}
         local text = '{name[0]}'
