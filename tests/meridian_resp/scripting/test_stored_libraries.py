@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import errno
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
@@ -105,19 +106,14 @@ def test_a_library_loads_again_when_another_makes_room(monkeypatch: pytest.Monke
 async def test_a_joining_node_drops_no_library_because_one_does_not_load(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, owner: int
 ) -> None:
-    async with joined(4) as servers:
-        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
-        servers.commit_libraries_at_once()
+    async with sharing_servers() as servers:
         servers[4].cluster.set_map(None)
         large = request("FUNCTION", "LOAD", library_of("large", 22))
         assert await servers.ask(owner, large) == "large"
         servers[4].cluster.set_map(None)  # a commit gives every node the map
         assert await servers.ask(4, load(1)) == "f"
         monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2 << 20)
-        # This replaces the interpreter of the node, as a restart would.
-        await servers.ask(4, request("FUNCTION", "LOAD", library_of("huge", 32)))
-        servers[4].cluster.set_map(servers.map)
-        await trio.sleep(3)
+        await join_after_restart(servers, autojump_clock)
         assert await servers.ask(2, "FCALL f 0") == 1
         assert "'large' does not load" in await servers.ask(2, "FCALL large 0")
 
@@ -134,9 +130,7 @@ async def test_a_joining_node_does_not_take_the_memory_of_a_library_of_the_clust
         return request("FUNCTION", "LOAD", code)
 
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 16 << 20)
-    async with joined(4) as servers:
-        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
-        servers.commit_libraries_at_once()
+    async with sharing_servers() as servers:
         assert await servers.ask(1, load_large("z")) == "z"
         servers[4].cluster.set_map(None)
         assert await servers.ask(4, load_large("a")) == "a"
@@ -150,21 +144,31 @@ async def test_a_joining_node_adds_a_library_although_one_of_the_cluster_lacks_m
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, function: str
 ) -> None:
     """But not with a function name of that library, which may load later."""
-    async with joined(4) as servers:
-        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
-        servers.commit_libraries_at_once()
+    async with sharing_servers() as servers:
         for name in "ab":
             assert await servers.ask(1, request("FUNCTION", "LOAD", library_of(name, 22))) == name
         servers[4].cluster.set_map(None)
         code = f"#!lua name=own\nredis.register_function('{function}', function() return 1 end)"
         assert await servers.ask(4, request("FUNCTION", "LOAD", code)) == "own"
         monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 12 << 20)
-        # This replaces the interpreter of the node, as a restart would.
-        await servers.ask(4, request("FUNCTION", "LOAD", library_of("huge", 32)))
-        servers[4].cluster.set_map(servers.map)
-        await trio.sleep(3)
+        await join_after_restart(servers, autojump_clock)
         assert await servers.ask(2, "FCALL a 0") == 1 << 22
         assert (await servers.ask(2, f"FCALL {function} 0") == 1) == (function == "f")
+
+
+@asynccontextmanager
+async def sharing_servers() -> AsyncIterator[JoinedServers]:
+    async with joined(4) as servers:
+        servers.set_map(replace(servers.map, protocol=INDEXES_PROTOCOL))
+        servers.commit_libraries_at_once()
+        yield servers
+
+
+async def join_after_restart(servers: JoinedServers, autojump_clock: Clock) -> None:
+    """Lets node 4 join. A library that takes all memory first replaces its interpreter."""
+    await servers.ask(4, request("FUNCTION", "LOAD", library_of("huge", 32)))
+    servers[4].cluster.set_map(servers.map)
+    await trio.sleep(3)
 
 
 def library_of(name: str, doublings: int) -> str:
