@@ -99,11 +99,11 @@ class Catalog:
         self._index(sources)
         return sources
 
-    def checked_stored(self, sources: Sources) -> Sources:
+    def checked_joined(self, sources: Sources) -> Sources:
         """Like `checked`, but accepts libraries that do not load even alone, to keep their code.
 
-        The last library is the new one. It is refused if it adds a lack of memory, or shares a
-        function name with a library that only lacks memory and so may load later.
+        The last library is the new one. It is refused if it makes the libraries exceed the memory
+        limit, or if it shares a function name with a library that loads alone.
         """
         _check_size(sources)
         names, failures = set(self.functions(sources)), self.failures
@@ -112,7 +112,9 @@ class Catalog:
         former = self.failures
         for name in failures:
             alone = self.functions({name: sources[name]})
-            if alone and (name not in former or not names.isdisjoint(alone)):
+            if clashes := names.intersection(alone):
+                raise CommandError(f"ERR Function {alone[min(clashes)].name} already exists")
+            if alone and name not in former:
                 raise CommandError("ERR The libraries together exceed the memory limit of scripts")
         return sources
 

@@ -55,7 +55,7 @@ class FunctionLibraries:
         self._is_shared = context.server.cluster is not None
         self.catalog = Catalog(scripts)
         own = context.keyspace.numbered.libraries
-        self.store = LibraryStore(context, FUNCTIONS, own, self.catalog.checked_stored, sync)
+        self.store = LibraryStore(context, FUNCTIONS, own, self.catalog.checked_joined, sync)
 
     def call(self, command: list[bytes], *, is_read_only: bool) -> bytes:
         function = self.catalog.functions(self.store.sources()).get(command[1].lower())

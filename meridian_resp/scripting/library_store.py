@@ -224,8 +224,10 @@ class LibraryStore:
     def _with_own(self, shared: Sources) -> Sources:
         noun = self._subject.noun
         for name, code in self._own.entries.items():
+            if shared.get(name) == code:
+                continue
             try:
-                if shared.get(name, code) != code:
+                if name in shared:
                     raise CommandError(f"the cluster has another {noun} with this name")
                 shared = self._checked({**shared, name: code})
             except CommandError as failure:

@@ -141,19 +141,26 @@ async def test_a_joining_node_does_not_take_the_memory_of_a_library_of_the_clust
 
 @pytest.mark.parametrize("function", ["f", "b"])
 async def test_a_joining_node_adds_a_library_although_one_of_the_cluster_lacks_memory(
-    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, function: str
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    function: str,
 ) -> None:
     """But not with a function name of that library, which may load later."""
     async with sharing_servers() as servers:
         for name in "ab":
             assert await servers.ask(1, request("FUNCTION", "LOAD", library_of(name, 22))) == name
         servers[4].cluster.set_map(None)
+        assert await servers.ask(4, request("FUNCTION", "LOAD", library_of("a", 22))) == "a"
         code = f"#!lua name=own\nredis.register_function('{function}', function() return 1 end)"
         assert await servers.ask(4, request("FUNCTION", "LOAD", code)) == "own"
         monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 12 << 20)
         await join_after_restart(servers, autojump_clock)
         assert await servers.ask(2, "FCALL a 0") == 1 << 22
         assert (await servers.ask(2, f"FCALL {function} 0") == 1) == (function == "f")
+    dropped = [text.partition(":")[0] for text in caplog.messages if "drops" in text]
+    clash = "This node drops its library own (ERR Function b already exists)"
+    assert dropped == ([] if function == "f" else [clash])
 
 
 @asynccontextmanager
