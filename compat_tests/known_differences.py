@@ -261,7 +261,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "out-of-memory",
-        "commands at maxmemory, if no key may be evicted",
+        "commands at maxmemory, if too few keys may be evicted",
         "checks the limit before each command, and refuses to queue any command after MULTI",
         "notices the excess at the end of a tick, so a pipeline can write beyond the limit. Keys "
         "beyond it may be only on disk, where used_memory does not count them. After MULTI, it "

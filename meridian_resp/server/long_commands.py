@@ -156,7 +156,7 @@ class LongCommands:
             command.session.loads += (missing.job,)
             load = self._new_load(command.session, missing, command)
             if load.job is not None:
-                # The command may stay blocked for long. The job must not keep its error that long.
+                # Ends with the load, or the job would keep its error while the command is blocked.
                 load.job.waiters.append(
                     lambda: command in self._loading and blocked.is_waiting(command)
                 )

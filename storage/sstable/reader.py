@@ -486,7 +486,7 @@ class UnreadableTable:
 
 
 class KnownDamage:
-    """Damaged tables by file name. Each one is logged once.
+    """Damaged tables by file name. Each one is logged when it is added.
 
     Attributes:
         tables: tables with unreadable parts, and the first error of each.
