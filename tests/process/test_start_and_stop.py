@@ -240,28 +240,32 @@ def test_a_slow_reader_does_not_affect_other_clients(tmp_path: Path) -> None:
             assert slow.reply() == value
 
 
-def test_a_stop_lets_clients_take_their_replies(tmp_path: Path) -> None:
+def begin_long_reply(wire: Wire) -> bytes:
+    """Reads the first byte of a reply that exceeds the socket buffers; returns its unread rest.
+
+    A pipeline would not do, because a stop drops the commands that have not run yet.
+    """
     value = b"v" * 1_000_000
-    with running(tmp_path) as server, server.connect() as slow, server.connect() as other:
-        other.ask(request("SET", "k", value))
-        slow.send(line("GET k") * 20)
-        assert other.ask("PING") == b"+PONG"
+    assert wire.ask(request("SET", "k", value)) == b"+OK"
+    wire.send("MGET" + " k" * 20)
+    assert wire.read(1) == b"*"
+    return b"20\r\n" + b"$1000000\r\n%b\r\n" % value * 20
+
+
+def test_a_stop_lets_clients_take_their_replies(tmp_path: Path) -> None:
+    with running(tmp_path) as server, server.connect() as slow:
+        rest = begin_long_reply(slow)
         server.process.send_signal(signal.SIGTERM)
-        received = slow.read(1 << 30)
-        assert len(received) >= 1_000_000
-        assert len(received) % len(b"$1000000\r\n%b\r\n" % value) == 0
+        assert slow.read(1 << 30) == rest
         assert server.wait_end() == 0
 
 
 def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
     tmp_path: Path,
 ) -> None:
-    with running(tmp_path, "--shutdown-timeout", "1") as server:
-        with server.connect() as slow, server.connect() as other:
-            other.ask(request("SET", "k", b"v" * 1_000_000))
-            slow.send(line("GET k") * 20)
-            assert other.ask("PING") == b"+PONG"
-            assert server.stop() == 0
+    with running(tmp_path, "--shutdown-timeout", "1") as server, server.connect() as slow:
+        begin_long_reply(slow)
+        assert server.stop() == 0
     assert "within shutdown-timeout" in "".join(server.log)
 
 
@@ -276,9 +280,7 @@ def test_only_a_second_signal_cuts_a_shutdown_short(
         server = launch(tmp_path / "data", "--supervised", "systemd", environment=environment)
         assert service.recv(1000).startswith(b"READY=1")
         with server.connect() as slow, server.connect() as other:
-            other.ask(request("SET", "k", b"v" * 1_000_000))
-            slow.send(line("GET k") * 20)
-            assert slow.read(1) == b"$"
+            begin_long_reply(slow)
             other.send("SHUTDOWN")
             assert service.recv(1000).startswith(b"STOPPING=1")
             assert server.process.stdout is not None
