@@ -21,6 +21,7 @@ from meridian_resp.keyspace.values import NEVER, Live
 from storage import WriteBatch
 from storage.entry_format import KeyCounts
 from storage.keys import SLOT_COUNT, slot_of, slot_range
+from storage.records import VERSION_COUNTER_BITS
 
 if TYPE_CHECKING:
     from storage.group_log import GroupLog
@@ -156,6 +157,10 @@ class Partitions:
         state = self._state
         database = PartitionDatabase(state, log, ranges)
         state.version = max(state.version, log.version)
+        if state.version >> VERSION_COUNTER_BITS > state.now_ms:
+            # The clock is behind, so versions only count up. The first write must still depend on
+            # the time, or restored nodes would repeat its version (`GroupLog.find_fork`).
+            state.version += state.now_ms % (1 << VERSION_COUNTER_BITS)
         self.led.append(database)
         state.all_databases.append(database)
         self._set_slots(ranges, database)

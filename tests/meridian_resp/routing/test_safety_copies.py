@@ -237,6 +237,20 @@ async def test_an_intact_node_saves_the_writes_that_restored_leaders_lack(
         assert keys_of(engine) == {*MANY, *KEYS.values()}
 
 
+async def test_histories_differ_although_the_clock_was_set_back_before_both(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    wall_ms = servers[1].io.wall_ms
+    servers[1].io.wall_ms = lambda: wall_ms() + 3_600_000  # until its restart
+    await restore_majority(servers, lost_keys=[KEYS[1]], later_writes=1, has_restarted=True)
+    await servers.start(3)
+    await servers.settle()
+    assert keys_of(servers[3].engine) == {*MANY, *LATER}
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == {*MANY, KEYS[1]}
+
+
 async def test_an_intact_node_takes_no_snapshot_until_it_has_saved_its_writes(
     servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
