@@ -68,6 +68,8 @@ class Expiry:
         self._wakeup = Wakeup()
         #: The hash whose expired fields are being removed, as (keyspace id, key).
         self._hash: tuple[int, bytes] | None = None
+        #: When it was taken from the index (Unix ms).
+        self._hash_taken_ms = 0
 
     async def run(self) -> None:
         """Runs further cycles while more keys are due, until cancelled."""
@@ -173,8 +175,10 @@ class Expiry:
                 due = state.field_index.take_due(state.now_ms, 1)
                 if not due:
                     break
-                self._hash = due[0]
+                self._hash, self._hash_taken_ms = due[0], state.now_ms
             if not self._step_hash(self._hash):
+                if state.now_ms < self._hash_taken_ms:  # the clock was set back, so fields remain
+                    state.field_index.add(self._hash_taken_ms, *self._hash)
                 self._hash = None
             if self._monotonic() > deadline:
                 return True
