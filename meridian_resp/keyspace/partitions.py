@@ -160,7 +160,8 @@ class Partitions:
         if state.version >> VERSION_COUNTER_BITS > state.now_ms:
             # The clock is behind, so versions only count up. The first write must still depend on
             # the time, or restored nodes would repeat its version (`GroupLog.find_fork`).
-            state.version += state.now_ms % (1 << VERSION_COUNTER_BITS)
+            # Advancing the counter to the clock's low bits does not add up over many partitions.
+            state.version += (state.now_ms - state.version) % (1 << VERSION_COUNTER_BITS)
         self.led.append(database)
         state.all_databases.append(database)
         self._set_slots(ranges, database)

@@ -21,6 +21,7 @@ from storage.errors import CorruptionError
 from storage.group_log import GroupLog
 from storage.group_state import GroupState
 from storage.keys import slot_of
+from storage.records import VERSION_COUNTER_BITS
 from tests.harness.memory_store import MemoryStore
 
 if TYPE_CHECKING:
@@ -188,3 +189,12 @@ def test_a_walk_past_damage_tries_only_the_slots_of_its_partition(
     for _ in walk_in_slices(node.databases[1], lambda *_: None, skips_damage=True):
         pass
     assert len(tried) == sum(last + 1 - first for first, last in SLOTS[1])
+
+
+def test_opening_many_partitions_moves_versions_by_a_millisecond_at_most(node: Node) -> None:
+    state = node.keyspace.state
+    node.logs[0].version = (NOW_MS + 60) << VERSION_COUNTER_BITS  # from a clock that is ahead
+    for _ in range(1000):
+        node.partitions.close(node.databases[0])
+        node.lead(0)
+    assert state.version >> VERSION_COUNTER_BITS <= NOW_MS + 61
