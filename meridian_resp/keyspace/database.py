@@ -376,6 +376,13 @@ class Database:
         """Returns whether storage has all values in a shard of `cold`."""
         return self.log is None or self._cold_since[shard] <= self.log.applied
 
+    def newest_record(self, storage_key: bytes) -> bytes | None:
+        """Returns a record or tombstone, including unapplied ones.
+
+        Unlike a scan, it stops at the newest table with the key. Older ones may be damaged.
+        """
+        return dict(self.unapplied().entries).get(storage_key) or self.state.store.get(storage_key)
+
     def unapplied(self) -> WriteBatch:
         """Returns all changes that storage does not have yet."""
         log = self.log

@@ -155,10 +155,8 @@ def watched_version(database: Database, key: bytes) -> int:
 
 def key_version(database: Database, key: bytes) -> int:
     """Returns the version of a key, including uncommitted writes of this tick."""
-    state, storage_key = database.state, database.storage_key(key)
-    state.write_changes()
-    # A scan would also read the older tables, which may be damaged.
-    record = dict(database.unapplied().entries).get(storage_key) or state.store.get(storage_key)
+    database.state.write_changes()
+    record = database.newest_record(database.storage_key(key))
     return version_of(record) if record else 0
 
 

@@ -282,9 +282,7 @@ def _marker_key(context: Context, key: bytes, draft: int) -> bytes:
 
 
 def _has_draft(context: Context, key: bytes, draft: int) -> bool:
-    marker = _marker_key(context, key, draft)
-    newest = dict(context.database.unapplied().entries).get(marker)
-    record = newest or context.keyspace.state.store.get(marker)
+    record = context.database.newest_record(_marker_key(context, key, draft))
     return record is not None and not is_tombstone(record)
 
 
