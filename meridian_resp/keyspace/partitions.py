@@ -160,7 +160,7 @@ class Partitions:
         if state.version >> VERSION_COUNTER_BITS > state.now_ms:
             # The clock is behind, so versions only count up. The first write must still depend on
             # the time, or restored nodes would repeat its version (`GroupLog.find_fork`).
-            # Advancing the counter to the clock's low bits does not add up over many partitions.
+            # Each step is below 1 ms, and partitions that open together add only one step.
             state.version += (state.now_ms - state.version) % (1 << VERSION_COUNTER_BITS)
         self.led.append(database)
         state.all_databases.append(database)

@@ -107,14 +107,15 @@ class Catalog:
         """
         _check_size(sources)
         names, failures = set(self.functions(sources)), self.failures
-        if failures:
-            self.functions(dict(list(sources.items())[:-1]))
-        former = self.failures
+        if not failures:
+            return sources
+        self.functions(dict(list(sources.items())[:-1]))
+        failures_without_new = self.failures
         for name in failures:
             alone = self.functions({name: sources[name]})
             if clashes := names.intersection(alone):
                 raise CommandError(f"ERR Function {alone[min(clashes)].name} already exists")
-            if alone and name not in former:
+            if alone and name not in failures_without_new:
                 raise CommandError("ERR The libraries together exceed the memory limit of scripts")
         return sources
 

@@ -200,7 +200,7 @@ class Backups:
         except CorruptionError as failure:
             if failure.name in self._context.server.storage_statistics().damaged_tables:
                 raise
-            # Not a read failure: the table was replaced, so no repair would reset the count.
+            # Not counted: no current table has this damage, so no repair would reset the count.
             raise CommandError(f"ERR {failure}") from None
         finally:
             if is_last or backup.next_number is None:

@@ -177,7 +177,7 @@ class Expiry:
                     break
                 self._hash, self._hash_taken_ms = due[0], state.now_ms
             if not self._step_hash(self._hash):
-                if state.now_ms < self._hash_taken_ms:  # the clock was set back, so fields remain
+                if state.now_ms < self._hash_taken_ms:  # the clock went back; fields may remain
                     state.field_index.add(self._hash_taken_ms, *self._hash)
                 self._hash = None
             if self._monotonic() > deadline:

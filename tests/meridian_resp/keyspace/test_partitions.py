@@ -191,7 +191,7 @@ def test_a_walk_past_damage_tries_only_the_slots_of_its_partition(
     assert len(tried) == sum(last + 1 - first for first, last in SLOTS[1])
 
 
-def test_opening_many_partitions_moves_versions_by_a_millisecond_at_most(node: Node) -> None:
+def test_partitions_that_open_together_move_versions_by_1_ms_at_most(node: Node) -> None:
     state = node.keyspace.state
     node.logs[0].version = (NOW_MS + 60) << VERSION_COUNTER_BITS  # from a clock that is ahead
     for _ in range(1000):
