@@ -4,6 +4,9 @@ The leader and its followers hash their records at the same index of the log. A 
 from the majority is marked as damaged. The replication core then moves the leadership away from
 that copy, and transfers.py replaces the copy with a snapshot. Damage that a read or a compaction
 has found needs no comparison.
+
+The majority can be wrong, if its nodes were restored from older copies. So a copy that differs
+although it can be read is saved before it is replaced (safety_copies.py).
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from cluster.replication.messages import (
 )
 from cluster.replication.sender import apply_commits
 from cluster.replication.state import NodeState
+from cluster.safety_copies import ContradictedCopies
 from cluster.slots import SlotSet
 from storage.errors import CorruptionError, StorageError
 from storage.snapshots import FrozenCopy, Snapshots
@@ -66,12 +70,14 @@ class Repairs:
         self,
         state: NodeState,
         snapshots: Snapshots,
+        contradicted: ContradictedCopies,
         request_tick: Callable[[], None],
         interval_s: Callable[[], float],
     ) -> None:
         self.compared = 0
         self._state = state
         self._snapshots = snapshots
+        self._contradicted = contradicted
         self._request_tick = request_tick
         self._interval_s = interval_s
         self._questions: dict[int, _Question] = {}
@@ -108,6 +114,11 @@ class Repairs:
             if lost & group.slots and group.number not in self._state.installing:
                 self._mark(group, "cannot be read completely")
 
+    def _mark_different(self, group: Group) -> None:
+        if not group.is_damaged:
+            self._contradicted.note_difference(group.log)
+            self._mark(group, "differs from the others, and needs a safety copy")
+
     def _mark(self, group: Group, why: str) -> None:
         if not group.is_damaged:
             logger.warning(
@@ -130,7 +141,7 @@ class Repairs:
         has_room = self._tasks < _TASKS_MAX
         if isinstance(message, Differs):
             if group is not None and group.follows is link:
-                self._mark(group, "differs from the others")
+                self._mark_different(group)
         elif isinstance(message, CompareRequest):
             if has_room:
                 self._tasks += 1
@@ -225,7 +236,7 @@ class Repairs:
             if name in state.links:
                 self._post(state.links[name], Differs(number))
             elif name == state.name and group.log is log:
-                self._mark(group, "differs from the others")
+                self._mark_different(group)
         return comparison
 
     async def _collect(self, group: Group) -> dict[str, Digest]:

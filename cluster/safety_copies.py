@@ -5,7 +5,8 @@ That happens after directories were restored from older copies, in two ways:
 * A node that was restored or down drops partitions that have moved away. Their present voters may
   have been restored from before the move.
 * Restored nodes elect a leader that lacks acknowledged writes, and its snapshots replace the
-  copies of an intact node.
+  copies of an intact node. If the logs do not show that, a later comparison finds that these
+  copies differ from the majority, and repairs them.
 
 The node cannot keep such keys as a replica: a log from a discarded history could win an election.
 So they go to a subdirectory that only the operator reads and removes (docs/cluster.md).
@@ -18,6 +19,8 @@ import os
 from glob import glob
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
 from cluster.errors import ClusterStopped, SafetyCopyError
 from cluster.replication.layout import Layout, digest_restores
 from cluster.slots import SlotSet
@@ -26,8 +29,11 @@ from storage.filenames import CURRENT
 
 if TYPE_CHECKING:
     from cluster.metadata.values import ClusterMap
+    from cluster.replication.link import Link
     from cluster.replication.state import NodeState
     from storage.engine import Engine
+    from storage.files import FileSystem
+    from storage.group_log import GroupLog
 
 logger = logging.getLogger(__name__)
 
@@ -65,8 +71,17 @@ def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Eng
         ) from None
 
 
+@attrs.frozen
+class _SafetyCopy:
+    """A safety copy, with the logs and links that its node had when it was made."""
+
+    files: FileSystem
+    logs: frozenset[GroupLog]
+    links: frozenset[Link]
+
+
 class ContradictedCopies:
-    """Saves the copies that have committed writes which their leaders lack."""
+    """Saves the copies that have, or may have, committed writes which their leaders lack."""
 
     def __init__(self, state: NodeState, engine: Engine) -> None:
         self._state = state
@@ -74,10 +89,17 @@ class ContradictedCopies:
         #: By group: (term, index) at which its log ends in the newest safety copy.
         self._saved: dict[int, tuple[int, int]] = {}
         self._reported: dict[int, tuple[int, int]] = {}
+        self._newest: _SafetyCopy | None = None
+        #: The logs of the copies that were found to differ since the last `save`.
+        self._differing: set[GroupLog] = set()
         self._failure = ("", "")
         self._retry_at = float("-inf")
         #: The N of `safety-copy-N` while that copy fails. The operator may put a link there.
         self._directory_number: int | None = None
+
+    def note_difference(self, log: GroupLog) -> None:
+        """Makes `save` cover a copy whose records are readable but differ from the majority."""
+        self._differing.add(log)
 
     def save(self) -> None:
         """Must be called before a snapshot is installed. Blocks while it makes a copy.
@@ -90,16 +112,20 @@ class ContradictedCopies:
         state = self._state
         held = {n: log for n, log in state.store.logs.items() if n in state.held_drops}
         contradicted = [*held, *[n for n, group in state.copies.items() if group.is_contradicted]]
-        if not contradicted:
+        if not (contradicted or self._differing):
             return
         logs = held | {number: group.log for number, group in state.copies.items()}
         ends = {number: (log.last_term, log.last) for number, log in logs.items()}
         if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
             self._reported |= {number: ends[number] for number in new}
             logger.error(_CONTRADICTED, SlotSet.union(SlotSet(logs[n].slots) for n in new))
-        if any(self._saved.get(number) != ends[number] for number in contradicted):
-            self._save_unless_failing()
+        if any(self._saved.get(n) != ends[n] for n in contradicted) or self._lacks_differences():
+            files = self._save_unless_failing()
             self._saved = ends
+            self._newest = _SafetyCopy(
+                files, frozenset(logs.values()), frozenset(state.links.values())
+            )
+        self._differing.clear()
 
     def release_drops(self) -> None:
         """Makes the safety copy that `held_drops` waits for, then clears that set. Blocks."""
@@ -114,18 +140,36 @@ class ContradictedCopies:
             state.held_drops.clear()
             state.review()
 
-    def _save_unless_failing(self) -> None:
+    def _lacks_differences(self) -> bool:
+        """Returns whether the newest safety copy may lack the writes of a copy that differs.
+
+        Scheduled comparisons find the partitions of one restore over a whole week, and each safety
+        copy can grow to the size of the store, so one is reused. It has all writes that a peer has
+        lost unless that peer has connected since: a restore needs a restart.
+        """
+        if not self._differing:
+            return False
+        newest = self._newest
+        return (
+            newest is None
+            or not newest.logs.issuperset(self._differing)
+            or not newest.links.issuperset(self._state.links.values())
+            or not newest.files.exists(CURRENT)
+        )
+
+    def _save_unless_failing(self) -> FileSystem:
         if self._state.now < self._retry_at:
             raise SafetyCopyError(*self._failure)
         if self._directory_number is None:
             self._directory_number = self._engine.appended_offset
         try:
-            _save(self._engine, self._directory_number)
+            files = _save(self._engine, self._directory_number)
         except SafetyCopyError as failure:
             self._failure = failure.directory, failure.reason
             self._retry_at = self._state.now + _RETRY_S
             raise
         self._directory_number = None
+        return files
 
 
 def log_safety_copies(directory: str) -> None:
@@ -133,8 +177,8 @@ def log_safety_copies(directory: str) -> None:
         logger.warning("%s takes up disk space. %s", os.path.join(directory, name), _ADVICE)
 
 
-def _save(engine: Engine, number: int) -> None:
-    """Raises SafetyCopyError."""
+def _save(engine: Engine, number: int) -> FileSystem:
+    """Returns the directory of the new safety copy. Raises SafetyCopyError."""
     files = engine.store.files
     stem = os.path.join(files.directory, _PREFIX)
     try:
@@ -145,6 +189,7 @@ def _save(engine: Engine, number: int) -> None:
     except (OSError, StorageError) as failure:
         raise SafetyCopyError(f"{stem}{number}", str(failure)) from None
     logger.warning("Saved all keys of this node in %s%d. %s", stem, number, _ADVICE)
+    return target
 
 
 def _find_moved_slots(state: NodeState, cluster_map: ClusterMap) -> SlotSet:

@@ -133,11 +133,13 @@ class Transfers:
         self.sending: dict[tuple[str, int], Transfer] = {}
         self.receiving: dict[int, Transfer] = {}
         self.sent_bytes = self.received_bytes = self.installed = self.repaired = 0
-        self.repairs = Repairs(state, engine.snapshots, request_tick, compare_interval_s)
+        self._contradicted = ContradictedCopies(state, engine)
+        self.repairs = Repairs(
+            state, engine.snapshots, self._contradicted, request_tick, compare_interval_s
+        )
         self._state = state
         self._engine = engine
         self._snapshots = engine.snapshots
-        self._contradicted = ContradictedCopies(state, engine)
         self._wakeup = wakeup
         self._request_tick = request_tick
         self._bytes_per_s = bytes_per_s

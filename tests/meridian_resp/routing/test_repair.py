@@ -132,6 +132,7 @@ async def test_a_damaged_table_of_several_partitions_is_replaced(
         assert engine.statistics().damaged_tables or repaired(servers)[0]
         await wait_until(autojump_clock, lambda: not engine.statistics().damaged_tables)
         assert repaired(servers)[0] > 1
+        assert not servers[1].files.subdirectories, "damage needs no safety copy"
         servers.kill(1)
         await servers.start(1)
         await servers.settle()

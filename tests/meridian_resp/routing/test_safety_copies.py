@@ -18,12 +18,15 @@ from cluster.metadata.values import ERA
 from cluster.slots import SlotSet, slot_of
 from cluster.transfers import RECLAIM_AFTER_S
 from storage.engine import Engine
-from storage.keys import is_system_key, user_key_of
+from storage.filenames import CURRENT
+from storage.keys import is_system_key, metadata_key, user_key_of
+from storage.records import encode_string
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow
+from tests.meridian_resp.routing.test_repair import compare
 from tests.sim.replication.maps import Maps
 from tests.storage.test_engine import running, versions
 
@@ -425,3 +428,80 @@ async def test_an_intact_node_that_has_become_the_leader_needs_no_safety_copy(
     assert keys_of(servers[3].engine) == {*MANY, *KEYS.values()}
     assert not servers[3].files.subdirectories
     assert not any(record.is_contradicted for record in servers[3].cluster.saved_groups.values())
+
+
+async def add_unshared_keys(autojump_clock: Clock, servers: JoinedServers, number: int) -> None:
+    """Gives one server a key in each partition, as a history that no check has noticed does."""
+    await servers.ask(1, *[f"CONSISTENCY ALL SET {key} 1" for key in LATER])
+    await trio.sleep(1)
+    engine = servers[number].engine
+    for partition, key in KEYS.items():
+        keyspace = engine.groups.logs[partition].counts.keyspace
+        engine.store.apply([(metadata_key(keyspace, key.encode()), encode_string(1, b"1"))], 1)
+    await servers.ask(number, "SAVE")
+
+
+async def repair(autojump_clock: Clock, servers: JoinedServers, partition: int) -> None:
+    assert await compare(servers, partition) == {"equal": 2, "wrong": 1}
+    await trio.sleep(20)
+    assert await compare(servers, partition) == {"equal": 3}
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["leader", "follower"])
+async def test_one_safety_copy_has_the_keys_that_several_repairs_discard(
+    number: int, autojump_clock: Clock
+) -> None:
+    async with joined() as servers:
+        await add_unshared_keys(autojump_clock, servers, number)
+        for partition in KEYS:
+            await repair(autojump_clock, servers, partition)
+            await servers.ask(1, *[f"SET {key} {partition}" for key in LATER])
+        assert keys_of(servers[number].engine) == set(LATER)
+        assert not servers[2].files.subdirectories
+        (copy,) = servers[number].files.subdirectories.values()
+        async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+            assert keys_of(engine) == {*LATER, *KEYS.values()}
+
+
+@pytest.mark.parametrize("event", ["removed", "restart", "move"])
+async def test_a_repair_does_not_rely_on_a_safety_copy_that_may_lack_its_keys(
+    event: str, autojump_clock: Clock
+) -> None:
+    async with joined(4) as servers:
+        await add_unshared_keys(autojump_clock, servers, 3)
+        await repair(autojump_clock, servers, 1)
+        (first,) = servers[3].files.subdirectories.values()
+        if event == "removed":
+            first.unlink(CURRENT)
+        elif event == "restart":  # server 1 may have been restored
+            servers.kill(1)
+            await servers.start(1)
+            await servers.settle()
+        else:
+            maps = Maps.starting_with(servers.map)
+            for numbers in ((2, 1, 4), (2, 1, 3)):
+                maps.move(2, map(node_id, numbers))
+                await follow(servers, maps)
+                await follow(servers, maps)
+        await add_unshared_keys(autojump_clock, servers, 3)
+        await repair(autojump_clock, servers, 2)
+        copies = servers[3].files.subdirectories.values()
+        assert sum(copy.exists(CURRENT) for copy in copies) == (1 if event == "removed" else 2)
+
+
+async def test_a_copy_that_differs_is_not_replaced_until_it_is_saved(
+    autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with joined() as servers:
+        await add_unshared_keys(autojump_clock, servers, 3)
+        files = servers[3].files
+        files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
+        await compare(servers, 3)
+        await trio.sleep(20)
+        assert KEYS[3] in keys_of(servers[3].engine)
+        assert "No space left" in caplog.text
+        assert await servers.ask(3, f"GET {KEYS[3]}") is None, "another node leads meanwhile"
+        files.on_call = None
+        await trio.sleep(20)
+        assert KEYS[3] not in keys_of(servers[3].engine)
+        assert len(files.subdirectories) == 1
