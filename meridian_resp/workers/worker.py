@@ -190,7 +190,16 @@ class Worker:
                     self._check_copies(current.replicas)
             elif self._channel.is_idle:
                 self._channel.send(report)
+            if self._state is State.RETIRED:
+                self._release_clients()
             await trio.sleep(_STARTING_S if self._state is State.LISTENING else _READY_S)
+
+    def _release_clients(self) -> None:
+        """Closes the clients of the shared ports, so that they reconnect to another worker."""
+        for session in self._node.sessions():
+            if not (session.is_direct or session.is_closing):
+                self._node.output.close_after_output(session, "this worker has left the cluster")
+                self._node.output.request_tick()
 
     def _find_state(self) -> State:
         node, current = self._node, self._cluster.map()

@@ -551,10 +551,20 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
             wire.send("SHUTDOWN")
             assert main.wait_end() == 0
     assert "Start with --workers 2. To use fewer" in server.refusal(1)
-    with server.running(2) as main:
-        address = f"127.0.0.1:{server.port + 10}"
-        assert ctl(["--server", address, "decommission", "worker-2", "--wait"]) == 0
-        server.wait_logged("worker-2 has left the cluster")
+    with server.running(2) as main, on_both_workers(server.client) as (kept, moved):
+        address, identifier = f"127.0.0.1:{server.port + 10}", kept.client_id()
+        with server.wire(2) as direct:
+            assert ctl(["--server", address, "decommission", "worker-2", "--wait"]) == 0
+            server.wait_logged("worker-2 has left the cluster")
+
+            def has_reconnected() -> bool:
+                with suppress(redis.RedisError):
+                    return bool(moved.mget(KEYS) == list(KEYS.values()))
+                return False
+
+            wait_until(has_reconnected, PATIENCE_S, "a client of worker 2 has got worker 1")
+            assert direct.ask("PING") == b"+PONG"
+        assert kept.client_id() == identifier
         server.check_keys()
         server.check_keys()
         assert main.stop() == 0
