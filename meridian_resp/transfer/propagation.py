@@ -141,14 +141,16 @@ def _of_hash(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
     if not isinstance(live.value, Hash):  # a hash on disk has no expiring fields
         return None if any(update.expiries.values()) else _fields(key, update.values)
     by_time: dict[int, Words] = {}
+    values = dict(update.values)
     for field in {**update.values, **update.expiries}:
-        at_ms = live.value.expiry_ms(field)
-        if at_ms or field not in update.values:  # HSET removes an expiry
+        if at_ms := live.value.expiry_ms(field):
             by_time.setdefault(at_ms, []).append(field)
-    commands = _fields(key, update.values)
+        elif field not in values:
+            # HSET removes an expiry. A Redis replica ignores HPERSIST if the time has passed.
+            values[field] = live.value.fields[field]
+    commands = _fields(key, values)
     for at_ms, fields in by_time.items():
-        head = [b"HPEXPIREAT", key, b"%d" % at_ms] if at_ms else [b"HPERSIST", key]
-        words = [*head, b"FIELDS", b"%d" % len(fields), *fields]
+        words = [b"HPEXPIREAT", key, b"%d" % at_ms, b"FIELDS", b"%d" % len(fields), *fields]
         commands.append(Extended(Extension.FIELD_EXPIRY, words))
     return commands
 

@@ -168,6 +168,18 @@ async def test_fields_that_have_expired_in_a_pause_are_deleted_after_the_file(
     assert commands[:2] == ["MULTI", "HDEL h f"] and len(commands) == 4
 
 
+@pytest.mark.parametrize("write", ["HPERSIST h FIELDS 2 f g", "HGETEX h PERSIST FIELDS 2 f g"])
+async def test_the_expiry_of_a_field_is_removed_with_hset(
+    server: SimulatedServer, autojump_clock: MockClock, write: str
+) -> None:
+    """Redis ignores HPERSIST for a field that has expired by its clock, even as a replica."""
+    client = connect(server)
+    await client.ask("HSET h f 1 g 2", "HEXPIRE h 99 FIELDS 1 f")
+    replica = await attach(server)
+    await client.ask(write)
+    assert await replica.commands() == ["HSET h f 1"]
+
+
 async def test_a_tick_that_cannot_be_logged_is_not_sent(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
