@@ -223,8 +223,12 @@ class Database:
         """Raises NotInMemory until the collection at a key is loaded."""
         self.value_of(key, self.peek(key))
 
-    def expire_fields(self, key: bytes) -> bool:
-        """Removes a slice of the expired fields of a loaded hash; returns whether more are due."""
+    def expire_fields(self, key: bytes, *, is_in_command: bool = True) -> bool:
+        """Removes a slice of the expired fields of a loaded hash; returns whether more are due.
+
+        Outside of a command, a replica only hides them. `keeps_expired` would judge by the command
+        that ran last, which may be a write of the primary.
+        """
         state, entry = self.state, self.peek(key)
         if isinstance(entry, bytes) or not 0 < entry.fields_due_ms <= state.now_ms:
             return False
@@ -237,7 +241,8 @@ class Database:
             state.jobs.changed(self, key)
             if state.on_fields_expired is not None:
                 state.on_fields_expired(self, key, fields)
-        if key not in self.changed and state.keeps_expired and state.keeps_expired():
+        is_kept = state.keeps_expired and (not is_in_command or state.keeps_expired())
+        if is_kept and key not in self.changed:
             state.with_hidden_fields.add((self, key))
         elif key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
@@ -253,7 +258,7 @@ class Database:
     def _expiring_fields(self, key: bytes) -> Steps[None]:
         """Each slice looks up the key again, so anything may happen to it in between."""
         with suppress(StorageError):  # the command reports the error when it runs again
-            while self.expire_fields(key):
+            while self.expire_fields(key, is_in_command=False):
                 yield
 
     def follow_expiries(self, key: bytes, entry: Entry) -> None:

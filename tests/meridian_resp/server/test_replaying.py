@@ -174,6 +174,23 @@ async def test_after_a_promotion_the_backlog_waits_only_for_repl_timeout() -> No
     assert replica.server.node.keyspace.state.observers is None
 
 
+@pytest.mark.parametrize(("command", "left"), [("HGET h kept", 1001), ("HSET h kept 2", 1)])
+async def test_only_a_write_of_a_client_deletes_many_expired_fields(
+    command: str, left: int
+) -> None:
+    replica, names = await with_old_data(), " ".join(map(str, range(1000)))
+    replica.ask("CONFIG SET replica-read-only no")
+    await replica.apply("HSET h kept 0" + "".join(f" {name} v" for name in names.split()))
+    await replica.apply(f"HPEXPIREAT h 5 FIELDS 1000 {names}")
+    replica.client.send(line(command))
+    replica.server.tick()
+    assert not replica.client.take()
+    await replica.apply("HSET h kept 1")
+    assert replica.ask()
+    await replica.apply(f"HPERSIST h FIELDS 1000 {names}")
+    assert parse(replica.ask("HLEN h")) == left
+
+
 async def test_after_a_promotion_the_stream_deletes_the_fields_that_were_hidden() -> None:
     replica = await with_old_data()
     await replica.apply("HSET h f 1 g 2", "HPEXPIREAT h 5 FIELDS 1 f")
