@@ -244,6 +244,7 @@ class Database:
         is_kept = state.keeps_expired and (not is_in_command or state.keeps_expired())
         if is_kept and key not in self.changed:
             state.with_hidden_fields.add((self, key))
+            value.note_unlogged(fields)  # the value may still be cached after a promotion
         elif key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
             self.follow_expiries(key, entry)

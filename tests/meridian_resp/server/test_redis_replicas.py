@@ -168,6 +168,20 @@ async def test_fields_that_have_expired_in_a_pause_are_deleted_after_the_file(
     assert commands[:2] == ["MULTI", "HDEL h f"] and len(commands) == 4
 
 
+async def test_fields_that_were_hidden_before_a_promotion_are_deleted_after_the_file(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client = connect(server)
+    server.node.set_active_expiry(False)
+    await client.ask("HSET h f 1 g 2", "HEXPIRE h 1 FIELDS 1 f")
+    await trio.sleep(2.1)
+    await client.ask("REPLICAOF db1 1", "HKEYS h", "REPLICAOF NO ONE")
+    replica = await attach(server)
+    assert replica.file.startswith(b"REDIS0012")  # it still has the field
+    await client.ask("HDEL h g")
+    assert "HDEL h f" in await replica.commands()
+
+
 @pytest.mark.parametrize("write", ["HPERSIST h FIELDS 2 f g", "HGETEX h PERSIST FIELDS 2 f g"])
 async def test_the_expiry_of_a_field_is_removed_with_hset(
     server: SimulatedServer, autojump_clock: MockClock, write: str
