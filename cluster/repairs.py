@@ -117,7 +117,8 @@ class Repairs:
     def _mark_different(self, group: Group) -> None:
         if not group.is_damaged:
             self._contradicted.note_difference(group.log)
-            self._mark(group, "differs from the others, and needs a safety copy")
+            why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
+            self._mark(group, why)
 
     def _mark(self, group: Group, why: str) -> None:
         if not group.is_damaged:

@@ -500,6 +500,8 @@ async def test_a_copy_that_differs_is_not_replaced_until_it_is_saved(
         await trio.sleep(20)
         assert KEYS[3] in keys_of(servers[3].engine)
         assert "No space left" in caplog.text
+        slots = servers.map.partitions[3].slots
+        assert f"needs a safety copy of the slots {slots}." in caplog.text
         assert await servers.ask(3, f"GET {KEYS[3]}") is None, "another node leads meanwhile"
         files.on_call = None
         await trio.sleep(20)
