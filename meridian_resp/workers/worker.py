@@ -197,7 +197,9 @@ class Worker:
     def _release_clients(self) -> None:
         """Closes the clients of the shared ports, so that they reconnect to another worker."""
         for session in self._node.sessions():
-            if not (session.is_direct or session.is_closing):
+            # `meridian-ctl decommission --wait` may be connected here, and does not reconnect.
+            is_operator = session.last_command.startswith("meridian")
+            if not (session.is_direct or session.is_closing or is_operator):
                 self._node.output.close_after_output(session, "this worker has left the cluster")
                 self._node.output.request_tick()
 
