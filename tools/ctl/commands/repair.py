@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 COMPARE_TIMEOUT_S = 3600.0
 #: How long a leader or a replica may be missing before a partition is given up.
 MISSING_S = 5.0
+_SAFETY_COPIES = (
+    "a node whose copy was different keeps its old keys in DIR/safety-copy-N until you remove it"
+)
 
 
 def add(commands: Commands) -> None:
@@ -67,6 +70,8 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
         if not unfinished or pace.clock() > changed_at + patience_s:
             break
         pace.sleep(pace.interval_s + (pace.clock() - changed_at) / 2)
+    if repairing:
+        yield Line(_SAFETY_COPIES, {"may_have_safety_copies": True})
     for number, found in unfinished.items():
         yield _line(number, found, held.names)
     if unfinished:
