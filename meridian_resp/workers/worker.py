@@ -198,7 +198,8 @@ class Worker:
         """Closes the clients of the shared ports, so that they reconnect to another worker."""
         for session in self._node.sessions():
             # `meridian-ctl decommission --wait` may be connected here, and does not reconnect.
-            is_operator = session.last_command.startswith("meridian")
+            # It sends only these commands.
+            is_operator = session.last_command.startswith(("meridian", "config|get"))
             if not (session.is_direct or session.is_closing or is_operator):
                 self._node.output.close_after_output(session, "this worker has left the cluster")
                 self._node.output.request_tick()

@@ -553,8 +553,10 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
     assert "Start with --workers 2. To use fewer" in server.refusal(1)
     with server.running(2) as main, on_both_workers(server.client) as (kept, moved):
         address, identifier = f"127.0.0.1:{server.port + 10}", kept.client_id()
-        with server.wire(2) as direct, on_both_workers(server.client) as (_, operator):
-            assert operator.execute_command("MERIDIAN", "NODES")
+        first, second = on_both_workers(server.client), on_both_workers(server.client)
+        with server.wire(2) as direct, first as (_, polling), second as (_, planning):
+            assert polling.execute_command("MERIDIAN", "NODES")
+            assert planning.config_get("auto-rebalance")
             assert ctl(["--server", address, "decommission", "worker-2", "--wait"]) == 0
             server.wait_logged("worker-2 has left the cluster")
 
@@ -565,7 +567,7 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
 
             wait_until(has_reconnected, PATIENCE_S, "a client of worker 2 has got worker 1")
             assert direct.ask("PING") == b"+PONG"
-            assert operator.info()["meridian_worker"] == 2
+            assert polling.info()["meridian_worker"] == planning.info()["meridian_worker"] == 2
         assert kept.client_id() == identifier
         server.check_keys()
         server.check_keys()
