@@ -22,7 +22,7 @@ COMPARE_TIMEOUT_S = 3600.0
 #: How long a leader or a replica may be missing before a partition is given up.
 MISSING_S = 5.0
 _SAFETY_COPIES = (
-    "a node whose copy was different keeps its old keys in DIR/safety-copy-N until you remove it"
+    "a node whose copy was different may have left DIR/safety-copy-N, which you must remove later"
 )
 
 

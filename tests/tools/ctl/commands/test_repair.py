@@ -46,8 +46,8 @@ def run(*answers: Comparison) -> list[str]:
 def test_it_waits_for_the_repair() -> None:
     assert run(WRONG, Comparison(), *[MISSING] * 8, EQUAL) == [
         "partition 7: damaged or different on db3",
-        "a node whose copy was different keeps its old keys in DIR/safety-copy-N until you remove"
-        " it",
+        "a node whose copy was different may have left DIR/safety-copy-N, which you must remove"
+        " later",
         "all copies of 1 partition are equal; 1 repaired",
     ]
 
