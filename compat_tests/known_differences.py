@@ -466,7 +466,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "replication-protocol",
         "FAILOVER, SYNC and PSYNC on a replica",
         "supports them",
-        "returns an error. A replica still sends a file to `redis-cli --rdb`",
+        "returns an error. A linked replica still sends a file to `redis-cli --rdb`",
         "A replica does not pass the stream of its primary on.",
     ),
     KnownDifference(

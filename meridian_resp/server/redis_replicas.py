@@ -29,6 +29,7 @@ from meridian_resp.server.command_stream import CommandStream, Tick
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.replies import PendingReply
 from meridian_resp.session.statistics import StreamStatistics
+from meridian_resp.transfer.backups import require_current
 from meridian_resp.transfer.history import History
 from meridian_resp.transfer.payloads import Extension
 from meridian_resp.transfer.rdb_files import RdbFile
@@ -172,6 +173,7 @@ class RedisReplicas:
             raise CommandError(f"TRYAGAIN This server has {REPLICAS_MAX} replicas already")
         if self._context.settings.replicaof is not None and not state.is_rdb_only:
             raise CommandError(_NO_CHAIN)
+        require_current(self._context)
         is_in_cluster = self._context.server.cluster is not None
         # Redis sends SYNC after a refused PSYNC.
         if is_in_cluster and (state.is_psync or state.is_server) and not state.is_rdb_only:

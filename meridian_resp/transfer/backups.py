@@ -133,6 +133,13 @@ def checked_slot(context: Context, arguments: list[bytes]) -> int:
     return slot_argument(arguments[2])
 
 
+def require_current(context: Context) -> None:
+    """Raises CommandError on a replica without a link."""
+    link = context.server.primary.status()
+    if link is not None and link.state is not LinkState.CONNECTED:
+        raise CommandError(f"NOMASTERLINK {OUTDATED_REPLICA}")
+
+
 @command(
     "BACKUP-OPEN", container="meridian", arity=3, flags=_READING, group=Group.SERVER,
     since="0.1.0", summary="Pins the data of a server, or of a slot's partition, for a backup.",
@@ -141,9 +148,7 @@ def checked_slot(context: Context, arguments: list[bytes]) -> int:
 def backup_open(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN BACKUP-OPEN slot."""
     checked_slot(context, arguments)
-    link = context.server.primary.status()
-    if link is not None and link.state is not LinkState.CONNECTED:
-        raise CommandError(f"NOMASTERLINK {OUTDATED_REPLICA}")
+    require_current(context)
     return Later(partial(context.server.backups.open, context.session, context.database.log))
 
 

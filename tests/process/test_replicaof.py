@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import time
 from contextlib import ExitStack, closing, suppress
@@ -253,6 +254,20 @@ def test_a_starting_replica_is_ready_when_it_is_linked(linked: Linked, servers: 
     wait_until(lambda: status() == 503, WITHIN_S, "the refusal")
     servers.client(replica).do("REPLICAOF", "127.0.0.1", linked.master.address.port)
     wait_until(lambda: status() == 200, WITHIN_S, "the link")
+
+
+def test_redis_cli_gets_a_file_only_while_the_link_is_up(linked: Linked, tmp_path: Path) -> None:
+    """An old or empty file must not replace the last good backup."""
+    file = tmp_path / "dump.rdb"
+    command = ["redis-cli", "-p", str(linked.replica.address.port), "--rdb", str(file)]
+    linked.writer.do("SET", "saved", 1)
+    linked.attach()
+    linked.wait_caught_up()
+    subprocess.run(command, check=True, capture_output=True, timeout=WITHIN_S)
+    linked.reader.do("REPLICAOF", "127.0.0.1", free_port())
+    refused = subprocess.run(command, check=False, capture_output=True, timeout=WITHIN_S)
+    assert refused.returncode == 1 and b"NOMASTERLINK" in refused.stderr
+    assert b"saved" in file.read_bytes()
 
 
 def test_a_server_does_not_replicate_itself(linked: Linked) -> None:
