@@ -119,7 +119,10 @@ class ContradictedCopies:
         if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
             self._reported |= {number: ends[number] for number in new}
             logger.error(_CONTRADICTED, SlotSet.union(SlotSet(logs[n].slots) for n in new))
-        if any(self._saved.get(n) != ends[n] for n in contradicted) or self._lacks_differences():
+        if (
+            any(self._saved.get(n) != ends[n] for n in contradicted)
+            or self._has_unsaved_differences()
+        ):
             files = self._save_unless_failing()
             self._saved = ends
             self._newest = _SafetyCopy(
@@ -140,7 +143,7 @@ class ContradictedCopies:
             state.held_drops.clear()
             state.review()
 
-    def _lacks_differences(self) -> bool:
+    def _has_unsaved_differences(self) -> bool:
         """Returns whether the newest safety copy may lack the writes of a copy that differs.
 
         Scheduled comparisons find the partitions of one restore over a whole week, and each safety
