@@ -454,7 +454,8 @@ class Parameters(StorageParameters):
     repair_interval_s: int = integer(
         "repair-interval", 7 * 86400, 0, 1 << 30, Section.CLUSTER,
         "How often the copies of each partition are read and compared. A copy that is damaged"
-        " or differs is replaced. With 0, only meridian-ctl repair compares them.", unit="s",
+        " or differs is replaced. One that differs leaves a safety copy, which you must remove."
+        " With 0, only meridian-ctl repair compares them.", unit="s",
     )
     auto_rebalance: bool = switch(
         "auto-rebalance", True, Section.CLUSTER,
