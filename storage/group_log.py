@@ -5,7 +5,8 @@ applied yet (`waiting`) and the first index of each term. This is enough to comp
 because logs with the same term at an index are equal up to it.
 
 Only nodes that were restored from older copies can use a term twice. To detect that, a log also
-keeps the index and version of each term's first write. Versions come from the clock.
+keeps the index and version of each term's first write. Versions come from the clock. It keeps all
+this for some terms before `start`, too. With them, the terms are the log's *history*.
 
     start                applied          last
       |  in the backlog     |   waiting     |
@@ -23,6 +24,9 @@ from storage.group_state import FirstWrite, GroupState, SplitPart, decode_split,
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+#: Each term takes about 25 bytes in a probe, and the probes of 16,384 groups must fit in a frame.
+TRIMMED_TERMS_MAX = 32
 
 _unpack = HEADER.unpack_from
 _EFFECTS = int(EntryKind.EFFECTS)
@@ -100,8 +104,9 @@ class GroupLog:
         self.waiting_bytes = 0
         #: Encoded, because they change in most entries and are seldom read.
         self._counts = COUNTS.pack(*state.counts)
-        self._indexes = [index for index, _ in state.terms]
-        self._terms = [term for _, term in state.terms]
+        history = state.history()
+        self._indexes = [index for index, _ in history]
+        self._terms = [term for _, term in history]
         known = {write.term: write for write in state.first_writes}
         #: One for each term; None if the term began under an earlier build, or in another group.
         self._first_writes = [known.get(term) for term in self._terms]
@@ -110,7 +115,8 @@ class GroupLog:
 
     def state(self) -> GroupState:
         """Returns the metadata of the log as of `applied`."""
-        count = bisect_right(self._indexes, self.applied)
+        history = self.history(len(self._terms))
+        first, end = self._position(self.start), self._position(self.applied) + 1
         return GroupState(
             cluster=self.cluster,
             slots=self.slots,
@@ -119,9 +125,10 @@ class GroupLog:
             configuration=self._configuration_at(self.applied),
             version=self.version,
             applied=self.applied,
-            terms=tuple(zip(self._indexes[:count], self._terms[:count], strict=True)),
+            terms=((self.start, self._terms[first]), *history[first + 1 : end]),
             offset=self.offset,
             first_writes=self.first_writes(len(self._terms)),
+            trimmed_terms=history[: first + 1] if self._indexes[0] < self.start else (),
         )
 
     @property
@@ -249,9 +256,13 @@ class GroupLog:
     def forget(self, index: int) -> None:
         """Must be called when the entries up to `index` can no longer be read."""
         assert self.start <= index <= self.applied, (self.start, index, self.applied)
-        position = bisect_right(self._indexes, index) - 1
-        del self._indexes[:position], self._terms[:position], self._first_writes[:position]
-        self._indexes[0] = self.start = index
+        excess = max(self._position(index) - TRIMMED_TERMS_MAX, 0)
+        del self._indexes[:excess], self._terms[:excess], self._first_writes[:excess]
+        self.start = index
+
+    def _position(self, index: int) -> int:
+        """Returns the position of an entry's term in the history."""
+        return bisect_right(self._indexes, index) - 1
 
     def term_at(self, index: int) -> int:
         """Returns the term of an entry from `start` to `last`."""
@@ -259,28 +270,33 @@ class GroupLog:
         return self._terms[bisect_right(self._indexes, index) - 1]
 
     def terms(self, count_max: int) -> list[tuple[int, int]]:
-        """Returns (first index, term) for each of the newest `count_max` terms."""
-        return list(zip(self._indexes[-count_max:], self._terms[-count_max:], strict=True))
+        """Returns (first index, term) for each of the newest `count_max` terms from `start` on."""
+        count = min(count_max, len(self._terms) - self._position(self.start))
+        return [(max(index, self.start), term) for index, term in self.history(count)]
+
+    def history(self, count_max: int) -> tuple[tuple[int, int], ...]:
+        """Like `terms`, but also covers the entries that can no longer be read."""
+        return tuple(zip(self._indexes[-count_max:], self._terms[-count_max:], strict=True))
 
     def first_writes(self, count_max: int) -> tuple[FirstWrite, ...]:
         """Returns the known ones of the newest terms, also if their entries were replaced."""
         return tuple(filter(None, self._first_writes[-count_max:]))
 
     def find_fork(
-        self, terms: Sequence[tuple[int, int]], last: int, first_writes: Sequence[FirstWrite]
+        self, history: Sequence[tuple[int, int]], last: int, first_writes: Sequence[FirstWrite]
     ) -> int | None:
         """Returns where the first term begins that had another leader in the other log.
 
         Such a term begins at another index there, or one log has another entry in place of the
-        other's first write. The first term of a log may have begun before the index given for it.
+        other's first write. The first term of a history may have begun before its given index.
         """
-        spans, writes = _spans(terms, last), {write.term: write for write in first_writes}
-        own = _spans(self.terms(len(self._terms)), self.last)
+        spans, writes = _spans(history, last), {write.term: write for write in first_writes}
+        own = _spans(self.history(len(self._terms)), self.last)
         for (term, span), write in zip(own.items(), self._first_writes, strict=True):
             if (other := spans.get(term)) is None:
                 continue
-            begins_later = span.start > max(other.start, self.start)
-            begins_earlier = other.start > max(span.start, terms[0][0])
+            begins_later = span.start > max(other.start, self._indexes[0])
+            begins_earlier = other.start > max(span.start, history[0][0])
             if begins_later or begins_earlier:
                 return span.start
             if write is None or (other_write := writes.get(term, write)) == write:
@@ -301,7 +317,7 @@ class GroupLog:
         """
         own, other = len(self._terms) - 1, len(terms) - 1
         index = min(self.last, last)
-        while own >= 0 and other >= 0:
+        while index >= self.start and other >= 0:
             if self._indexes[own] > index:
                 own -= 1
             elif terms[other][0] > index:
@@ -319,7 +335,7 @@ class GroupLog:
         assert self.start <= self.applied <= self.last
         assert len(self.waiting) == self.last - self.applied
         assert self.waiting_bytes == sum(map(len, self.waiting))
-        assert self._indexes[0] == self.start
+        assert self._indexes[0] <= self.start
         assert self._indexes == sorted(set(self._indexes))
         assert self._terms == sorted(set(self._terms))
         assert self.last_term == self._terms[-1]

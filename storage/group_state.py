@@ -52,18 +52,28 @@ class GroupState(msgspec.Struct, frozen=True, array_like=True):
     """(index, term) where each term begins; the first one is where the log starts."""
     offset: Index = 0
     first_writes: tuple[FirstWrite, ...] = ()
+    trimmed_terms: tuple[tuple[Index, Term], ...] = ()
+    """Where the newest terms up to the first one of `terms` begin; empty if that adds nothing."""
 
     def __post_init__(self) -> None:
         _check_slots(self.slots)
         terms, (keyspace, keys, expiring) = self.terms, self.counts
-        if not terms or any(a[0] >= b[0] or a[1] >= b[1] for a, b in pairwise(terms)):
+        if not terms or not _is_rising(terms):
             raise ValueError("the terms are not in order")
+        if trimmed := self.trimmed_terms:
+            index, term = trimmed[-1]
+            if not _is_rising(trimmed) or index > terms[0][0] or term != terms[0][1]:
+                raise ValueError("the trimmed terms do not lead to the start of the log")
         if max(terms[-1][0], self.configuration[0]) > self.applied:
             raise ValueError("a position is after the applied entry")
         if not 0 <= keyspace < 1 << 32 or not all(
             -1 << 63 <= n < 1 << 63 for n in (keys, expiring)
         ):
             raise ValueError("the key counts are out of bounds")
+
+    def history(self) -> tuple[tuple[int, int], ...]:
+        """Returns (index, term) where each known term begins, also before the start of the log."""
+        return (self.trimmed_terms or self.terms[:1]) + self.terms[1:]
 
 
 class SplitPart(msgspec.Struct, frozen=True, array_like=True):
@@ -136,6 +146,10 @@ def is_live(live: LiveKeyspaces, keyspace: int, smallest: bytes, largest: bytes)
     """Returns whether a keyspace id is in use in any slot from one storage key to another."""
     low, high = int.from_bytes(smallest[:2]), int.from_bytes(largest[:2])
     return any(first <= high and low <= last for first, last in live.get(keyspace, ()))
+
+
+def _is_rising(terms: Sequence[tuple[int, int]]) -> bool:
+    return all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(terms))
 
 
 def _check_slots(slots: Slots) -> None:

@@ -49,9 +49,10 @@ def send_probes(state: NodeState, link: Link) -> None:
         log = group.log
         link.probes[number] = state.tick
         link.probed_at[number] = now
-        terms = log.terms(options.probe_terms_max)
-        writes = log.first_writes(options.probe_terms_max)
-        link.messages.append(Probe(number, group.term, terms, log.last, state.tick, writes))
+        count = options.probe_terms_max
+        terms, writes, history = log.terms(count), log.first_writes(count), log.history(count)
+        probe = Probe(number, group.term, terms, log.last, state.tick, writes, history)
+        link.messages.append(probe)
 
 
 def take_match(state: NodeState, link: Link, match: Match) -> None:
@@ -190,14 +191,14 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     group.probed_by, group.is_released = link, False
     state.commits.pop(group, None)
     log = group.log
-    fork = log.find_fork(probe.terms, probe.last, probe.first_writes)
+    fork = log.find_fork(probe.history or probe.terms, probe.last, probe.first_writes)
     last = probe.last if fork is None else min(probe.last, fork - 1)
     index = log.find_match(probe.terms, last) if group.has_copy else None
     if log.last_term == 0 < log.last and group.snapshot_term != probe.term:
         index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
     is_proven = (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
-    # Later probes lack the proof once the leader has trimmed its log.
+    # Later probes lack the proof once the leader has trimmed many more terms.
     state.set_contradicted(group, not group.can_catch_up and (is_proven or group.is_contradicted))
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
@@ -222,9 +223,10 @@ def _lacks_applied_entries(probe: Probe, log: GroupLog) -> bool:
     term = log.term_at(log.applied)
     if not term:
         return False  # no copy, an empty one, or a remainder
-    earlier = [other for index, other in probe.terms if index <= log.applied]
+    history = probe.history or probe.terms
+    earlier = [other for index, other in history if index <= log.applied]
     if not earlier:
-        return any(other < term for _, other in probe.terms)  # terms never decrease along a log
+        return any(other < term for _, other in history)  # terms never decrease along a log
     return probe.last < log.applied or earlier[-1] != term
 
 

@@ -91,6 +91,8 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """Returned in the answer, so that the leader knows which probe it belongs to."""
     first_writes: tuple[FirstWrite, ...] = ()
     """As in `GroupLog`. Earlier builds send none."""
+    history: tuple[tuple[Index, Term], ...] = ()
+    """Like `terms`, but with terms that the leader has trimmed. Earlier builds send none."""
 
 
 class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):

@@ -113,5 +113,6 @@ def find_remainders(
             configuration=(0, encode_configuration(voters)),
             applied=index,
             terms=((index, 0),),
+            trimmed_terms=(),
         )
     return remainders

@@ -6,7 +6,8 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 
 from storage.entry_format import EntryKind, encode_effects, encode_empty, encode_entry
-from storage.group_log import GroupLog
+from storage.errors import CorruptionError
+from storage.group_log import TRIMMED_TERMS_MAX, GroupLog
 from storage.group_state import decode_state, encode_state
 
 TERMS = st.lists(st.integers(1, 5), max_size=12).map(sorted)
@@ -62,7 +63,7 @@ def add_entries(log: GroupLog, entries: Entries) -> GroupLog:
 
 
 def find_fork(own: GroupLog, other: GroupLog) -> int | None:
-    return own.find_fork(other.terms(100), other.last, other.first_writes(100))
+    return own.find_fork(other.history(100), other.last, other.first_writes(100))
 
 
 def restarted(log: GroupLog) -> GroupLog:
@@ -71,13 +72,13 @@ def restarted(log: GroupLog) -> GroupLog:
 
 @given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 9)), max_size=12), st.data())
 def test_copies_of_one_history_have_no_fork(entries: Entries, data: st.DataObject) -> None:
-    """The copies lag, are trimmed, and restart from the states of this and an earlier build."""
+    """The copies lag, are trimmed, and restart from the states of this and earlier builds."""
     entries.sort(key=lambda entry: entry[0])
     logs = []
     for _ in range(2):
         log = add_entries(GroupLog(1), entries[: data.draw(st.integers(0, len(entries)))])
         log.forget(data.draw(st.integers(0, log.last)))
-        fields = msgpack.decode(encode_state(log.state()))[: data.draw(st.sampled_from([9, 10]))]
+        fields = msgpack.decode(encode_state(log.state()))[: data.draw(st.integers(9, 11))]
         log = GroupLog(1, decode_state(msgpack.encode(fields)))
         logs.append(add_entries(log, entries[: data.draw(st.integers(0, len(entries)))]))
     assert find_fork(*logs) is None
@@ -102,6 +103,31 @@ def test_a_term_that_two_histories_have_used_is_found(
         for entries in (one, other)
     )
     assert (find_fork(first, second), find_fork(second, first)) == starts
+    for log in (first, second):
+        log.forget(log.applied)
+    first, second = restarted(first), restarted(second)
+    assert (find_fork(first, second), find_fork(second, first)) == starts
+
+
+@given(st.lists(st.integers(1, 3 * TRIMMED_TERMS_MAX), max_size=99).map(sorted), st.data())
+def test_the_history_has_the_newest_trimmed_terms(terms: list[int], data: st.DataObject) -> None:
+    log = log_of(terms, len(terms))
+    whole, start = log.history(100), data.draw(st.integers(0, len(terms)))
+    log.forget(start)
+    log = restarted(log)
+    log.check_invariants()
+    later = [(index, term) for index, term in whole if index > start]
+    assert log.terms(100) == [(start, [0, *terms][start]), *later]
+    assert log.history(100) == whole[-(TRIMMED_TERMS_MAX + 1 + len(later)) :]
+
+
+@pytest.mark.parametrize("trimmed", [[(1, 1)], [(4, 2)], [(2, 1), (1, 2)], [(1, 2), (2, 2)]])
+def test_trimmed_terms_must_lead_to_the_start(trimmed: list[tuple[int, int]]) -> None:
+    log = log_of([1, 2, 2], 3)
+    log.forget(3)
+    fields = msgpack.decode(encode_state(log.state()))
+    with pytest.raises(CorruptionError, match="trimmed terms"):
+        decode_state(msgpack.encode([*fields[:10], trimmed]))
 
 
 @given(st.lists(st.booleans(), max_size=12), st.data())

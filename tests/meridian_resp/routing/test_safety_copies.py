@@ -240,6 +240,50 @@ async def test_an_intact_node_saves_the_writes_that_restored_leaders_lack(
         assert keys_of(engine) == {*MANY, *KEYS.values()}
 
 
+async def trim_logs(autojump_clock: Clock, servers: JoinedServers) -> None:
+    """Restarts servers 1 and 2, and lets them forget all entries of earlier terms."""
+    for number in (1, 2):
+        servers.kill(number)
+        await servers.start(number)
+    await follow(servers, Maps.starting_with(servers.map))
+    for key in LATER * 5:
+        assert await servers.ask(1, f"SET {key} 2") == "OK"
+    await trio.sleep(1)
+    for number in (1, 2):
+        await servers.ask(number, "SAVE")
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+@pytest.mark.parametrize("trims", [1, 3])
+async def test_an_intact_node_saves_its_writes_although_the_leaders_have_trimmed_their_logs(
+    has_restarted: bool, trims: int, autojump_clock: Clock
+) -> None:
+    async with joined(4, replication_backlog_mb=0) as servers:
+        await restore_majority(servers, later_writes=1, has_restarted=has_restarted)
+        for _ in range(trims):
+            await trim_logs(autojump_clock, servers)
+        await servers.start(3)
+        await servers.settle()
+        assert keys_of(servers[3].engine) == {*MANY, *LATER}
+        (copy,) = servers[3].files.subdirectories.values()
+        async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+            assert keys_of(engine) == {*MANY, *KEYS.values()}
+
+
+async def test_a_node_that_only_lags_behind_trimmed_logs_saves_nothing(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4, replication_backlog_mb=0) as servers:
+        await follow(servers, await fill(servers))
+        for _ in range(3):
+            servers.kill(3)
+            await trim_logs(autojump_clock, servers)
+            await servers.start(3)
+            await servers.settle()
+            assert servers[3].serving.replicas.transfers.installed == len(KEYS)
+        assert not servers[3].files.subdirectories
+
+
 async def test_histories_differ_although_the_clock_was_set_back_before_both(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

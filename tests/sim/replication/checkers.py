@@ -107,6 +107,9 @@ class Checkers:
                 self._see_configuration(log, group.configuration_index, quorums)
             if self._is_committed_kept and log.last_term:  # a remainder has term 0
                 self._see_applied(process.name, number, log.applied, log.term_at(log.applied))
+            has_losses = self.ignored or self.has_old_copies or not self._is_committed_kept
+            if group.is_contradicted and not has_losses:
+                raise Violation(f"{process.name} wants a needless safety copy of group {number}")
 
     def _see_configuration(self, log: GroupLog, index: int, quorums: list[Quorum]) -> None:
         """A majority has fsynced a configuration when it is committed."""
