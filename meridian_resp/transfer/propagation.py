@@ -20,6 +20,7 @@ from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.values import NO_KIND, Entry, Live
 from meridian_resp.protocol.numbers import format_double
 from meridian_resp.transfer.payloads import Extension, extension_of, write_payload
+from meridian_resp.types.hashes.expiries import COMMAND_EXPIRY_MS_MAX
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 from meridian_resp.types.lists.value import AtEnd
 from meridian_resp.types.streams.ids import ID_BYTES, format_id
@@ -148,6 +149,8 @@ def _of_hash(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
         elif field not in values:
             # HSET removes an expiry. A Redis replica ignores HPERSIST if the time has passed.
             values[field] = live.value.fields[field]
+    if max(by_time, default=0) > COMMAND_EXPIRY_MS_MAX:
+        return None
     commands = _fields(key, values)
     for at_ms, fields in by_time.items():
         words = [b"HPEXPIREAT", key, b"%d" % at_ms, b"FIELDS", b"%d" % len(fields), *fields]

@@ -16,6 +16,8 @@ from storage.errors import CorruptionError
 
 #: The latest expiry that Redis can store, in Unix milliseconds.
 EXPIRY_MS_MAX: Final = (1 << 48) - 1
+#: The latest one that its commands accept, except for RESTORE.
+COMMAND_EXPIRY_MS_MAX: Final = (1 << 46) - 1
 #: The kind of the elements that have expiries. They sort after all fields.
 EXPIRY_KIND: Final = b"\x08"
 _TIME_BYTES: Final = 8

@@ -37,6 +37,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group
 from meridian_resp.session.reply_limit import limited_values
 from meridian_resp.types.hashes.commands import FAST_GROWTH, FAST_READ, FIELD, FIELDS, read_hash
+from meridian_resp.types.hashes.expiries import COMMAND_EXPIRY_MS_MAX
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 
 if TYPE_CHECKING:
@@ -50,8 +51,6 @@ NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right
 BAD_COUNT: Final = "ERR Number of fields must be a positive integer"
 WRONG_COUNT: Final = "ERR The `numfields` parameter must match the number of arguments"
 TWO_EXPIRIES: Final = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
-#: The latest expiry that the commands of Redis accept.
-_AT_MS_MAX: Final = (1 << 46) - 1
 #: The replies for one field.
 _NO_FIELD, _NO_EXPIRY, _NOT_MET, _CHANGED, _DELETED = -2, -1, 0, 1, 2
 _OPTION_OF: Final = {
@@ -342,7 +341,7 @@ def _time(context: Context, arguments: list[bytes], option: bytes, text: bytes) 
     if amount < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")
     at_ms = amount * unit_ms + (context.now_ms if is_relative else 0)
-    if at_ms > _AT_MS_MAX:
+    if at_ms > COMMAND_EXPIRY_MS_MAX:
         raise CommandError(invalid_expire(shown(arguments[0]).lower()))
     return at_ms
 

@@ -10,9 +10,12 @@ import pytest
 import trio
 
 from compat_tests.raw_client import end_of_reply, parse
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.server import command_stream
 from meridian_resp.server.redis_replicas import REPLICAS_MAX
+from meridian_resp.transfer.payloads import write_payload
 from meridian_resp.transfer.propagation import REWRITES
+from meridian_resp.types.hashes.value import FieldUpdate, Hash
 from storage.records import WriteBatch, encode_tombstone
 from tests.harness.failing_files import FailWhile
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
@@ -192,6 +195,19 @@ async def test_the_expiry_of_a_field_is_removed_with_hset(
     replica = await attach(server)
     await client.ask(write)
     assert await replica.commands() == ["HSET h f 1"]
+
+
+@pytest.mark.parametrize(("at_ms", "last"), [((1 << 46) - 1, "HPEXPIREAT"), (1 << 46, "RESTORE")])
+async def test_an_expiry_that_is_too_late_for_hpexpireat_is_sent_with_restore(
+    server: SimulatedServer, autojump_clock: MockClock, at_ms: int, last: str
+) -> None:
+    client, value = connect(server), Hash()
+    value.apply(FieldUpdate({b"f": b"1"}, {b"f": at_ms}))
+    await client.ask(request("RESTORE", "h", 0, finish(write_payload(value))))
+    replica = await attach(server)
+    await client.ask("HINCRBY h f 1")
+    sent = [command for command in await replica.commands() if command != "EXEC"]
+    assert sent[-1].startswith(f"{last} h ")
 
 
 async def test_a_tick_that_cannot_be_logged_is_not_sent(
