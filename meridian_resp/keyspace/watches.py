@@ -8,6 +8,9 @@ When WATCH is called, a key may have expired but not be deleted yet; SWAPDB may 
 key. For the client, the key does not exist, so its later deletion is not a change. Such watches
 are *stale*. As in Redis, they become dirty only when the key is created again.
 
+A replica only hides expired fields, and keeps their records. For a hash that has such fields at
+the time of WATCH, only a later expiry is a change.
+
 Invariant: `watched` of each client matches the table here, and all stale watches are in it.
 
 A cluster does not use this table. There, EXEC compares the results of `watched_version`.
@@ -41,12 +44,14 @@ class Watcher(Protocol):
 class Watches:
     """All watches of a node."""
 
-    __slots__ = ("_stale", "_state", "_watchers")
+    __slots__ = ("_due_ms", "_stale", "_state", "_watchers")
 
     def __init__(self, state: KeyspaceState) -> None:
         self._state = state
         self._watchers: dict[tuple[int, bytes], set[Watcher]] = {}
         self._stale: set[tuple[Watcher, tuple[int, bytes]]] = set()
+        #: For watches of hashes with hidden fields, the next expiry; 0 for none.
+        self._due_ms: dict[tuple[Watcher, tuple[int, bytes]], int] = {}
 
     def __len__(self) -> int:
         """Returns the number of watched keys."""
@@ -55,8 +60,11 @@ class Watches:
     def watch(self, watcher: Watcher, database: Database, key: bytes) -> None:
         """Watches a key, unless the client already does."""
         place = (database.index, key)
-        if place not in watcher.watched and _is_expired(database, key):
-            self._stale.add((watcher, place))
+        if place not in watcher.watched:
+            if _is_expired(database, key):
+                self._stale.add((watcher, place))
+            elif _is_due(database, key):
+                self._due_ms[watcher, place] = _next_expiry_ms(database, key)
         watcher.watched.add(place)
         self._watchers.setdefault(place, set()).add(watcher)
         self._state.observe(self)
@@ -65,6 +73,7 @@ class Watches:
         """Drops all watches of a client, but keeps its dirty mark."""
         for place in watcher.watched:
             self._stale.discard((watcher, place))
+            self._due_ms.pop((watcher, place), None)
             watchers = self._watchers[place]
             watchers.discard(watcher)
             if not watchers:
@@ -79,7 +88,10 @@ class Watches:
             if (watcher, place) in self._stale:
                 continue
             database = self._state.find_database(*place)
-            if database is not None and _is_due(database, place[1]):
+            if (due_ms := self._due_ms.get((watcher, place))) is not None:
+                if 0 < due_ms <= self._state.now_ms:
+                    return True
+            elif database is not None and _is_due(database, place[1]):
                 return True
         return False
 
@@ -172,3 +184,10 @@ def _is_due(database: Database, key: bytes) -> bool:
     # 0 means no expiry; absent keys have 0 as well
     is_expired = not isinstance(live, bytes) and 0 < live.expire_at_ms <= now_ms
     return is_expired or has_expired_fields(live, now_ms)
+
+
+def _next_expiry_ms(database: Database, key: bytes) -> int:
+    """Returns when a hash or the first of its fields that are not hidden expires; 0 for never."""
+    live = database.peek(key)
+    assert not isinstance(live, bytes) and not isinstance(live.value, bytes)
+    return min(filter(None, (live.expire_at_ms, live.value.first_expiry_ms)), default=0)

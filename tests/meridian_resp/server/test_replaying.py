@@ -191,6 +191,23 @@ async def test_only_a_write_of_a_client_deletes_many_expired_fields(
     assert parse(replica.ask("HLEN h")) == left
 
 
+@pytest.mark.parametrize(
+    ("seconds", "command", "has_changed"),
+    [(0, "SET other 1", False), (0, "HSET h g 3", True), (2, "SET other 1", True)],
+)
+@pytest.mark.parametrize("expiry", ["HPEXPIREAT h {} FIELDS 1 g", "PEXPIREAT h {}"])
+async def test_a_field_that_was_hidden_before_watch_is_no_change(
+    expiry: str, seconds: int, command: str, has_changed: bool
+) -> None:
+    replica = await with_old_data()
+    await replica.apply("HSET h f 1 g 2 k 3", "HPEXPIREAT h 5 FIELDS 1 f")
+    await replica.apply(expiry.format(replica.server.io.wall_ms() + 1000))
+    replica.ask("WATCH h", "MULTI", "PING")
+    await replica.apply(command)
+    replica.server.pass_s(seconds)
+    assert replica.ask("EXEC") == (b"*-1\r\n" if has_changed else b"*1\r\n+PONG\r\n")
+
+
 async def test_after_a_promotion_the_stream_deletes_the_fields_that_were_hidden() -> None:
     replica = await with_old_data()
     await replica.apply("HSET h f 1 g 2", "HPEXPIREAT h 5 FIELDS 1 f")
