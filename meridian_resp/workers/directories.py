@@ -31,6 +31,10 @@ def workers_in(directory: str) -> list[int]:
     return sorted(number for number in numbers if worker_name(number) + _RETIRED not in names)
 
 
+def has_retired(directory: str, number: int) -> bool:
+    return os.path.exists(os.path.join(directory, worker_name(number) + _RETIRED))
+
+
 def require_no_workers(directory: str) -> None:
     """Raises OSError if a server without workers would miss the keys in this directory."""
     if numbers := workers_in(directory):

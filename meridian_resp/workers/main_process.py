@@ -188,6 +188,10 @@ class MainProcess:
         self._numbers = range(1, settings.workers + 1)
         self._running: dict[int, _Worker] = {}
         self._retired: set[int] = set()
+        #: Workers that had left the cluster before this start, and have not reported yet.
+        self._retired_before = {
+            number for number in self._numbers if directories.has_retired(settings.dir, number)
+        }
         self._serials, self._call_numbers = itertools.count(1), itertools.count(1)
         self._turn = 0
         self._hold_until_s = trio.current_time() + _HOLD_S
@@ -333,6 +337,7 @@ class MainProcess:
         except OSError as failure:
             self._fail(f"cannot record the state of {worker.name}: {failure}")
         self._retired.discard(worker.number)
+        self._retired_before.discard(worker.number)
         if is_retired:
             self._retired.add(worker.number)
             logger.warning("%s has left the cluster, has no keys and gets no clients", worker.name)
@@ -406,7 +411,7 @@ class MainProcess:
                 await call.done.wait()
         replies = {number: call.result.reply for number, call in calls.items() if call.result}
         late = [number for number, call in calls.items() if not call.done.is_set()]
-        down = set(self._numbers).difference(replies, late, self._retired)
+        down = set(self._numbers).difference(replies, late, self._retired, self._retired_before)
         answered = [call.result for call in calls.values() if call.result]
         is_estimate = any(result.is_estimate for result in answered)
         return Results(0, replies, sorted(down), late, is_miscounted(answered), is_estimate)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ from meridian_resp.config.loading import load
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import bulk, encode, integer
 from meridian_resp.workers.channel import Result, Results, Run
+from meridian_resp.workers.directories import mark
 from meridian_resp.workers.main_process import MainProcess, _Call
 from meridian_resp.workers.shared_commands import RULES
 
@@ -83,3 +85,16 @@ async def test_an_estimate_is_given_but_not_called_exact(autojump_clock: object)
     halves = [range(10)], [range(10, 20)]
     assert await ask("dbsize", 20, *halves, is_estimate=True) == integer(20)
     assert b"meridian_keyspace_exact:0" in await ask("info", 20, *halves, is_estimate=True)
+
+
+async def test_a_worker_that_has_left_is_not_missed_while_it_starts(tmp_path: Path) -> None:
+    mark(str(tmp_path), 2, is_retired=True)
+    main = MainProcess(load(["--workers", "2", "--dir", str(tmp_path)]), [])
+    workers: Any = {n: CountingWorker(n, [range(20)], 20) for n in (1, 2)}
+    main._running, run = {1: workers[1]}, Run(1, "dbsize", [], 1, 5, is_change=False)
+    await main._run_on_all(workers[1], run)
+    assert RULES["dbsize"].reply(workers[1].results) == integer(20)
+    main._mark(workers[2], is_retired=False)  # it has joined again, with an empty directory
+    await main._run_on_all(workers[1], run)
+    with pytest.raises(CommandError, match="worker-2 is not running"):
+        RULES["dbsize"].reply(workers[1].results)
