@@ -39,6 +39,8 @@ _RESTARTS_MAX: Final = 3
 #: Limit of the work for one attribute of a key. It is only reached by paths such as `$..*..*..*`.
 _STEPS_MAX: Final = 1_000_000
 _STEPS_PER_BYTE: Final = 4
+#: If the clock goes back further, the index is built again, because expired keys may exist again.
+_CLOCK_STEP_MS_MAX: Final = 1000
 _TOO_MUCH_WORK: Final = "ERR The paths of the index need too much work for one document"
 
 
@@ -64,6 +66,8 @@ class Index:
         #: The key that was read and is not in the table yet, with the number of its mark.
         self._current: tuple[bytes, int] | None = None
         self._visited: bytes | None = None
+        #: The latest time at which a key may have been left out because it had expired.
+        self._expired_until_ms = 0
         self._budget = Budget(0, _TOO_MUCH_WORK)
         self._worker = self._work()
 
@@ -74,7 +78,11 @@ class Index:
     @property
     def is_open(self) -> bool:
         """Whether the table still follows the keys of the database."""
-        return not self.is_closed and self.keyspace_id == self.database.keyspace_id
+        return (
+            not self.is_closed
+            and self.keyspace_id == self.database.keyspace_id
+            and self._expired_until_ms <= self.database.state.now_ms + _CLOCK_STEP_MS_MAX
+        )
 
     @property
     def has_work(self) -> bool:
@@ -126,6 +134,8 @@ class Index:
 
     def step(self) -> None:
         """Works for a slice. After CommandError or StorageError, the index must be closed."""
+        if self.database.expiring:
+            self._expired_until_ms = max(self._expired_until_ms, self.database.state.now_ms)
         next(self._worker)
 
     def close(self) -> Steps[None]:

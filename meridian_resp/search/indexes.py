@@ -138,7 +138,7 @@ class Indexes:
         index = self._open.get(database, {}).get(digest)
         if index is not None and index.is_open:
             return index
-        if index is not None:  # a flush or a swap was undone
+        if index is not None:  # a flush or a swap was undone, or the clock was set back
             self._close(index)
         current = self.definitions().get(definition.name)
         if current is None or current.digest != digest:

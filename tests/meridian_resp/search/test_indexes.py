@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from meridian_resp.config.replica_parameters import Primary
 from meridian_resp.search import arguments, execution, operations
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
@@ -75,6 +76,18 @@ def test_a_filter_follows_the_keys() -> None:
     assert pairs(facts["index_definition"])["filter"] == rule
     assert facts["hash_indexing_failures"] == 0
     assert client.ask("FT.DROPINDEX i DD", "EXISTS d:1 d:2 d:4 other") == client.ask("DBSIZE") == 4
+
+
+def test_a_document_returns_with_its_key_when_the_clock_is_set_back() -> None:
+    client = filled(2)
+    client.ask("EXPIRE d:1 60", CREATE)
+    files = client.server.files.process_clone()
+    client = Searcher(SimulatedServer(files=files, replicaof=Primary("db1", 1)).open())
+    client.server.pass_s(3600)
+    assert client.keys("*") == "d:0"
+    client.server.pass_s(-3600)
+    assert client.ask("EXISTS d:1") == 1
+    assert client.keys("*") == "d:0 d:1"
 
 
 def test_synonyms() -> None:
