@@ -16,6 +16,7 @@ import redis
 from compat_tests.ports import free_port
 from tests.harness.cluster_processes import wait_until
 from tests.harness.server_process import PATIENCE_S, running
+from tests.tools.answering_server import answering_server
 from tests.tools.ctl.test_rdb_files import file_of
 from tests.tools.ctl.transfers import LIBRARY, client_of, ctl, port_of
 from tools.connection import Address, Connection, ErrorReply
@@ -137,3 +138,11 @@ def test_a_backup_gives_up_at_once_if_the_server_never_answers(tmp_path: Path) -
 
         with pytest.raises(Failure, match="--tls"):
             next(Fetching(connect, str(tmp_path), Pace(), 0).run())
+
+
+def test_an_export_that_fails_at_once_says_that_it_has_no_file(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    with answering_server(lambda _: b"") as server:
+        assert main(["--server", str(server.address), "export", str(tmp_path / "f")]) == 1
+    assert capsys.readouterr().err.endswith("closed the connection. No file was written\n")

@@ -164,7 +164,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
         raise Failure(f"{options.file} exists. --replace overwrites a regular file")
     directory, name = os.path.split(path)
-    with _server(options) as server, explained("No file was written"):
+    with explained("No file was written"), _server(options) as server:
         descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
         try:
             with open(descriptor, "w+b") as file:
