@@ -8,18 +8,22 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from types import TracebackType
-from typing import Union, cast
+from typing import TypeVar, Union, cast
 
 import attrs
 import hiredis
 
 Answer = Union[bytes, int, None, list["Answer"]]
 Request = Sequence[Union[bytes, str, int]]
+_Result = TypeVar("_Result")
 
 RECEIVE_BYTES = 1 << 16
 TIMEOUT_S = 10.0
+#: A longer wait for the server is explained.
+SLOW_S = 10.0
 DEFAULT_PORT = 7401
 
 
@@ -85,19 +89,57 @@ def as_list(answer: Answer) -> list[Answer]:
 
 
 class Connection:
-    """A connection to one server. As a context manager, it closes itself on exit."""
+    """A connection to one server. As a context manager, it closes itself on exit.
+
+    `explain_wait` gets a message for the user whenever the server is silent for `SLOW_S`.
+    """
 
     def __init__(
-        self, address: Address, *, timeout_s: float = TIMEOUT_S, tls: ssl.SSLContext | None = None
+        self,
+        address: Address,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        tls: ssl.SSLContext | None = None,
+        explain_wait: Callable[[str], None] | None = None,
     ) -> None:
         self.address = address
+        self._timeout_s = timeout_s
+        self._explain_wait = explain_wait if timeout_s > SLOW_S else None
         self._reader = hiredis.Reader()
         try:
             self._socket = open_socket(address, timeout_s)
+            if self._explain_wait is not None:
+                self._socket.settimeout(SLOW_S)
             if tls is not None:
-                self._socket = tls.wrap_socket(self._socket, server_hostname=address.host)
+                self._start_tls(tls)
         except OSError as error:
             raise ConnectionLost(f"no connection to {address}: {reason(error)}") from error
+
+    def _start_tls(self, tls: ssl.SSLContext) -> None:
+        self._socket = secured = tls.wrap_socket(
+            self._socket, server_hostname=self.address.host, do_handshake_on_connect=False
+        )
+        try:
+            self._wait_for(secured.do_handshake)
+        except BaseException:
+            self.close()
+            raise
+
+    def _wait_for(self, step: Callable[[], _Result]) -> _Result:
+        """Runs a call of the socket that can be repeated after a timeout."""
+        try:
+            return step()
+        except TimeoutError as error:
+            if self._explain_wait is None or error.errno:  # with a number, TCP has given up
+                raise
+        self._explain_wait(
+            f"waiting for a reply from {self.address}, for up to {self._timeout_s:g} s in all"
+        )
+        self._socket.settimeout(self._timeout_s - SLOW_S)
+        try:
+            return step()
+        finally:
+            self._socket.settimeout(SLOW_S)
 
     def __enter__(self) -> Connection:
         return self
@@ -133,10 +175,12 @@ class Connection:
             ConnectionLost: a reply is missing.
         """
         try:
-            self._socket.sendall(b"".join([encode_request(*request) for request in requests]))
+            unsent = memoryview(b"".join([encode_request(*request) for request in requests]))
+            while unsent:
+                unsent = unsent[self._wait_for(partial(self._socket.send, unsent)) :]
             for _ in requests:
                 while (answer := self._reader.gets()) is False:
-                    data = self._socket.recv(RECEIVE_BYTES)
+                    data = self._wait_for(partial(self._socket.recv, RECEIVE_BYTES))
                     if not data:
                         raise ConnectionLost(f"{self.address} closed the connection")
                     self._reader.feed(data)

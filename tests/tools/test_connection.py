@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 
 from tests.tools.answering_server import answering_server
@@ -105,3 +107,18 @@ def test_info_is_read_as_names_and_values() -> None:
         Connection(server.address) as connection,
     ):
         assert connection.info("server") == {"a": "1", "b": "x:y"}
+
+
+def test_a_request_continues_after_its_wait_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server reads nothing at first, and the request does not fit into the buffers."""
+    monkeypatch.setattr("tools.connection.SLOW_S", 0.01)
+    explained, value = threading.Event(), bytes(range(256)) * 100_000
+
+    def answer(command: list[bytes]) -> bytes:
+        return b":%d\r\n" % (explained.wait(30) and command[1:] == [value])
+
+    with (
+        answering_server(answer) as server,
+        Connection(server.address, explain_wait=lambda _: explained.set()) as connection,
+    ):
+        assert list(connection.pipeline([("FIRST",), ("SECOND", value)])) == [0, 1]

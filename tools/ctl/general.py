@@ -6,7 +6,7 @@ import argparse
 import ssl
 
 from tools.connection import TIMEOUT_S, Address, Connection, parse_address, reason
-from tools.ctl.output import Failure
+from tools.ctl.output import Failure, print_remark
 
 PASSWORD_VARIABLE = "MERIDIAN_PASSWORD"
 USER_VARIABLE = "MERIDIAN_USER"
@@ -103,7 +103,7 @@ def log_in(
         ConnectionLost: the server cannot be reached.
         ErrorReply: the password is wrong.
     """
-    connection = Connection(address, timeout_s=timeout_s, tls=tls)
+    connection = Connection(address, timeout_s=timeout_s, tls=tls, explain_wait=print_remark)
     if user or password:
         try:
             connection.call("AUTH", *([user] if user else []), password)

@@ -146,3 +146,24 @@ def test_an_export_that_fails_at_once_says_that_it_has_no_file(
     with answering_server(lambda _: b"") as server:
         assert main(["--server", str(server.address), "export", str(tmp_path / "f")]) == 1
     assert capsys.readouterr().err.endswith("closed the connection. No file was written\n")
+
+
+@pytest.mark.parametrize("login", [(), ("--password", "word"), ("--tls",)], ids=str)
+@pytest.mark.parametrize("command", ["backup", "export"])
+def test_a_wait_for_a_stopped_server_is_explained_once(
+    command: str,
+    login: tuple[str, ...],
+    tmp_path: Path,
+    capsys: Capture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The kernel accepts connections for a stopped process."""
+    monkeypatch.setattr("tools.connection.SLOW_S", 0.01)
+    monkeypatch.setattr("tools.ctl.commands.backup.TIMEOUT_S", 0.1)
+    monkeypatch.setattr("tools.ctl.commands.transfer.TIMEOUT_S", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        assert main(["--server", address, *login, command, str(tmp_path / "f")]) == 1
+    remark, failure = capsys.readouterr().err.splitlines()
+    assert remark == f"waiting for a reply from {address}, for up to 0.1 s in all"
+    assert "timed out" in failure
