@@ -359,6 +359,19 @@ def test_a_program_that_still_writes_to_redis_is_reported(
         assert ('such as INCR "late"' in process.stderr.read()) == bool(code)
 
 
+@pytest.mark.parametrize(("command", "code"), [("INCR late", 1), ("GET session", 0)])
+def test_a_link_that_ends_in_the_last_step_hides_no_write(
+    old: redis.Redis, single: redis.Redis, command: str, code: int
+) -> None:
+    old.config_set("repl-ping-replica-period", 3600)
+    with in_last_step(old, single) as process:
+        old.client_kill_filter(_type="slave")
+        old.execute_command(*command.split())
+        single.client_unpause()
+        assert process.wait(30) == code
+        assert ("may still write to Redis" in process.stderr.read()) == bool(code)
+
+
 def test_a_replica_without_its_master_may_lack_writes(
     old: redis.Redis, single: redis.Redis, tmp_path: Path
 ) -> None:

@@ -96,7 +96,7 @@ class Following:
         )
 
     def require_no_later_write(self) -> None:
-        """Raises Failure if Redis has run a write that `run` has not applied."""
+        """Raises Failure if Redis has run a write that `run` has not applied, or may have."""
         for command in self._later_commands():
             if command[0].upper() not in _WITHOUT_WRITERS | OF_REDISEARCH:
                 raise Failure(
@@ -111,11 +111,16 @@ class Following:
         # Redis may be stopped by now. That loses no write from before the request to stop.
         with suppress(LinkError):
             end = latest_offset(self._source)
-        with suppress(LinkError):
+        try:
             while self._reader.fed < end:
                 for unit in self._reader.feed(self._backlog.take(_WAIT_S)):
                     yield from unit.commands
                 yield from self._reader.transaction or ()
+        except LinkError as error:
+            raise Failure(
+                f"{error}. A program may still write to Redis, which is at offset {end}. The"
+                f" server lacks any writes after offset {self._backlog.applied}"
+            ) from None
 
     def _progress(self) -> Line:
         offset = self._backlog.applied
