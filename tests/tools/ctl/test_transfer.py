@@ -400,6 +400,26 @@ def test_sigterm_in_the_last_step_is_explained(old: redis.Redis, single: redis.R
         assert "--restore-expiry" in process.stderr.read()
 
 
+def test_a_lost_source_is_also_reported_if_the_last_step_fails(
+    old: redis.Redis, single: redis.Redis
+) -> None:
+    """Otherwise the operator would run --restore-expiry, and switch to an outdated copy."""
+    old.set("session", 1, pxat=FUTURE_MS)
+    with following(old, single) as process:
+        wait_following(process)
+        single.client_pause(30_000, all=False)
+        try:
+            old.client_kill_filter(_type="slave")
+            wait_until(lambda: b"blocked_clients:1" in single.info("clients"), 20, "it has begun")
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 130
+        finally:
+            single.client_unpause()
+        message = process.stderr.read()
+    assert "any later writes are missing" in message
+    assert "--restore-expiry" in message
+
+
 def test_following_needs_info_from_the_start(old: redis.Redis, single: redis.Redis) -> None:
     old.set("key", 1)
     old.execute_command("ACL SETUSER default -info")

@@ -146,13 +146,15 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
                 )
                 yield Line(text, {"event": "following"})
                 yield from following.run(must_stop)
-        with explained("Some keys do not expire. Run `meridian-ctl import --restore-expiry`"):
+        advice = "Some keys do not expire. Run `meridian-ctl import --restore-expiry`"
+        loss = following.interruption and (
+            f"{following.interruption}. The server has the data of Redis as of offset"
+            f" {backlog.applied}; any later writes are missing"
+        )
+        with explained(f"Following had already failed: {loss}. {advice}" if loss else advice):
             yield from release(server)
-        if following.interruption:
-            raise Failure(
-                f"{following.interruption}. The server has the data of Redis as of offset"
-                f" {backlog.applied}; any later writes are missing"
-            )
+        if loss:
+            raise Failure(loss)
         following.require_no_later_write()
     text = "the server has all writes of Redis. Programs can use it now"
     yield Line(text, {"event": "complete"})
