@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import itertools
+import os
 import re
 import socket
 from pathlib import Path
@@ -167,3 +168,17 @@ def test_a_wait_for_a_stopped_server_is_explained_once(
     remark, failure = capsys.readouterr().err.splitlines()
     assert remark == f"waiting for a reply from {address}, for up to 0.1 s in all"
     assert "timed out" in failure
+
+
+def test_an_export_that_is_interrupted_in_its_rename_does_not_deny_the_file(
+    single: redis.Redis, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def replace(source: str, target: str) -> None:
+        os.rename(source, target)
+        raise KeyboardInterrupt
+
+    (path := tmp_path / "f").write_bytes(b"earlier")
+    monkeypatch.setattr(os, "replace", replace)
+    assert ctl(single, "export", "--replace", path) == 130
+    assert "either unchanged or complete" in capsys.readouterr().err
+    assert path.read_bytes().startswith(b"REDIS")

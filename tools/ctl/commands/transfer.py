@@ -8,7 +8,7 @@ import signal
 import stat
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 
 from meridian_resp.transfer.psync import Backlog, Source
@@ -166,18 +166,21 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
         raise Failure(f"{options.file} exists. --replace overwrites a regular file")
     directory, name = os.path.split(path)
-    with explained("No file was written"), _server(options) as server:
-        descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
-        try:
+    temporary = ""
+    try:
+        with explained("No file was written"), _server(options) as server:
+            descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
             with open(descriptor, "w+b") as file:
                 summary = yield from export(server, file)
                 file.flush()
                 os.fsync(descriptor)
+        with explained(f"{options.file} is either unchanged or complete. Run the export again"):
             os.replace(temporary, path)
-        except BaseException:
+            sync_directory(directory)
+    except BaseException:
+        with suppress(OSError):  # it may not exist, and the first error says more
             os.unlink(temporary)
-            raise
-    sync_directory(directory)
+        raise
     yield summary
 
 
