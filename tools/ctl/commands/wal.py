@@ -146,9 +146,9 @@ def _change_line(batch: LoggedBatch) -> Line:
 
 def run_restore(options: argparse.Namespace) -> Iterator[Line]:
     """The new directory gets its name only when it is complete and fsynced."""
-    with explained("Nothing was restored"), ExitStack() as stack:
+    with ExitStack() as renaming, explained("Nothing was restored"), ExitStack() as stack:
         logs = [open_directory(path) for path in options.log]
-        target = stack.enter_context(_unfinished(os.path.normpath(options.directory)))
+        target = renaming.enter_context(_unfinished(os.path.normpath(options.directory)))
         base: OsFileSystem | BackedUp | None = None
         checks: list[Callable[[LoggedBatch], None]] = [_refuse_repair]
         if options.copy is not None and is_backup(options.copy):
@@ -210,11 +210,12 @@ def _unfinished(directory: str) -> Iterator[OsFileSystem]:
     files = OsFileSystem(path)
     try:
         yield files
-        os.rename(path, directory)
+        with explained(f"If {directory} exists, it may not be durable. Remove it and start again"):
+            os.rename(path, directory)
+            sync_directory(os.path.dirname(files.directory))
     except BaseException:
         shutil.rmtree(path, ignore_errors=True)
         raise
-    sync_directory(os.path.dirname(files.directory))
 
 
 def run_dump(options: argparse.Namespace) -> Iterator[Line]:

@@ -237,6 +237,26 @@ def test_sources_may_be_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert main(["verify", str(new)]) == 0
 
 
+def test_a_restore_that_fails_after_its_rename_does_not_deny_the_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, new = tmp_path / "data", tmp_path / "new"
+    add_segments(data, 1)
+    shutil.copytree(data, copy := tmp_path / "copy")
+    add_segments(data, 1)
+    real_fsync = os.fsync
+
+    def fsync(descriptor: int) -> None:
+        if new.exists():
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        real_fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    assert main(["wal", "restore", str(new), "--copy", str(copy), "--log", str(data)]) == 1
+    message = capsys.readouterr().err
+    assert f"If {new} exists" in message and "Nothing" not in message
+
+
 def test_sigterm_does_not_break_the_event_loop_of_a_restore() -> None:
     steps = []
 
