@@ -290,19 +290,24 @@ class GroupLog:
         Such a term begins at another index there, or one log has another entry in place of the
         other's first write. The first term of a history may have begun before its given index.
         """
-        spans, writes = _spans(history, last), {write.term: write for write in first_writes}
-        own = _spans(self.history(len(self._terms)), self.last)
-        for (term, span), write in zip(own.items(), self._first_writes, strict=True):
-            if (other := spans.get(term)) is None:
+        if not history:
+            return None
+        indexes, terms = zip(*history, strict=True)
+        spans = dict(zip(terms, pairwise([*indexes, last + 1]), strict=True))
+        writes = {write.term: write for write in first_writes}
+        own = pairwise([*self._indexes, self.last + 1])
+        for term, (start, end), write in zip(self._terms, own, self._first_writes, strict=True):
+            if term not in spans:
                 continue
-            begins_later = span.start > max(other.start, self._indexes[0])
-            begins_earlier = other.start > max(span.start, history[0][0])
+            other_start, other_end = spans[term]
+            begins_later = start > other_start and start > self._indexes[0]
+            begins_earlier = other_start > start and other_start > indexes[0]
             if begins_later or begins_earlier:
-                return span.start
+                return start
             if write is None or (other_write := writes.get(term, write)) == write:
                 continue
-            if 0 < write.at < other.stop or 0 < other_write.at < span.stop:
-                return span.start
+            if 0 < write.at < other_end or 0 < other_write.at < end:
+                return start
         return None
 
     def find_match(self, terms: Sequence[tuple[int, int]], last: int) -> int | None:
@@ -345,8 +350,3 @@ class GroupLog:
         for index, entry in enumerate(self.waiting, self.applied + 1):
             _, _, group, term, at, _ = _unpack(entry)
             assert (group, term, at) == (self.group, self.term_at(index), index)
-
-
-def _spans(terms: Sequence[tuple[int, int]], last: int) -> dict[int, range]:
-    """Returns the indexes of each term of a log."""
-    return {term: range(at, end) for (at, term), (end, _) in pairwise([*terms, (last + 1, 0)])}
