@@ -25,7 +25,7 @@ from storage.group_state import FirstWrite, GroupState, SplitPart, decode_split,
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-#: Each term takes about 25 bytes in a probe, and the probes of 16,384 groups must fit in a frame.
+#: Each term of each group takes about 25 bytes in a probe and in the manifest, and 250 in memory.
 TRIMMED_TERMS_MAX = 32
 
 _unpack = HEADER.unpack_from
