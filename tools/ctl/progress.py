@@ -16,6 +16,10 @@ from tools.ctl.output import Failure, Line, duration, labels, plural, size, tabl
 
 BAR_WIDTH = 16
 MOVE_HEADINGS = ("PARTITION", "STATE", "FROM", "TO", "KEYS", "TO COPY")
+_HAS_LEFT = (
+    "the change was made, but the asked node has left the cluster and cannot follow it. Do not"
+    " switch a node off yet. Ask another node with --server"
+)
 
 
 @frozen
@@ -92,14 +96,16 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
         bar.pause(status)
 
 
-def wait_drained(cluster: Cluster, node: str, pace: Pace) -> Iterator[Line]:
+def wait_drained(
+    cluster: Cluster, node: str, pace: Pace, *, is_self: bool = False
+) -> Iterator[Line]:
     """Shows the progress until the node may be switched off.
 
     Raises:
         Failure: its replicas do not move.
     """
     bar = _Bar(pace)
-    while not (line := drain_line(cluster, node)).data["may_be_switched_off"]:
+    while not (line := drain_line(cluster, node, is_self=is_self)).data["may_be_switched_off"]:
         status = cluster.status()
         if status.moves.items:
             yield from bar.update(status)
@@ -112,10 +118,16 @@ def wait_drained(cluster: Cluster, node: str, pace: Pace) -> Iterator[Line]:
     yield line
 
 
-def drain_line(cluster: Cluster, node: str) -> Line:
-    """Returns whether a node may be switched off: the map and the node agree that it is empty."""
-    left = _needed_copies(cluster, node)
-    found = next((it for it in cluster.nodes() if it.node == node), None)
+def drain_line(cluster: Cluster, node: str, *, is_self: bool) -> Line:
+    """Returns whether a node may be switched off: the map and the node agree that it is empty.
+
+    Raises:
+        Failure: the server has left the cluster, and was not that node (`is_self`).
+    """
+    left, nodes = _needed_copies(cluster, node), cluster.nodes()
+    if not is_self and not any(it.is_self and it.is_member for it in nodes):
+        raise Failure(_HAS_LEFT)
+    found = next((it for it in nodes if it.node == node), None)
     is_confirmed = True
     if found is not None and found.status in ("alive", "suspected"):
         left, is_confirmed = max(left, found.copies or 0), found.copies is not None

@@ -8,10 +8,11 @@ from msgspec.structs import replace
 from cluster.metadata import commands as c
 from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
+from cluster.requests import Request
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.harness.cluster_statistics import statistics_of
-from tests.harness.fake_cluster import fake_cluster
+from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import cluster_server, ran
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster
@@ -27,6 +28,18 @@ DRAINING = run(JOINED, c.SetMemberState(B, MemberState.DRAINING))
 
 def committed(current: ClusterMap) -> ClusterMap:
     return run(current, make_cluster_plan(current, current.members).command)
+
+
+def removed_after_a_change(current: ClusterMap) -> FakeCluster:
+    """Returns node A, which loses its map and its id as soon as it has made a change."""
+    cluster = fake_cluster(current)
+
+    def leave(request: Request) -> None:
+        cluster.set_map(None)
+        cluster.own_id, cluster.views = node_id(9), []
+
+    cluster.on_request = leave
+    return cluster
 
 
 def test_plan_and_status_give_the_same_account(capsys: Capture) -> None:
@@ -94,6 +107,18 @@ def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:
     assert not reports
     assert lines[0].text.startswith("[................] 128 partitions to move")
     assert lines[-1].text.endswith("can be switched off")
+
+
+@pytest.mark.parametrize("waiting", [(), ("--wait",)])
+def test_a_removed_node_confirms_only_that_it_is_empty_itself(
+    capsys: Capture, waiting: tuple[str, ...]
+) -> None:
+    code, lines, _ = ran(removed_after_a_change(JOINED), capsys, "decommission", "db0", *waiting)
+    assert code == 0 and lines[-1].endswith("can be switched off")
+    cluster = removed_after_a_change(JOINED)
+    code, lines, error = ran(cluster, capsys, "decommission", "db1", *waiting)
+    assert (code, lines) == (1, ["db1 will be removed when it is empty"])
+    assert "has left the cluster" in error
 
 
 def test_waiting_fails_without_progress() -> None:

@@ -144,13 +144,14 @@ def _empty_node(
 ) -> Iterator[Line]:
     """Requests a change that empties a node, and shows whether it can be switched off."""
     with cluster_of(options) as cluster:
+        asked = cluster.status().node  # a removed node takes a new id
         document = cluster.document(verb, name, *more)
         yield outcome_line(document, f"{name} {done}")
         node = document.shaped(Outcome).node
         if options.wait:
-            yield from wait_drained(cluster, node, Pace())
+            yield from wait_drained(cluster, node, Pace(), is_self=node == asked)
         else:
-            yield drain_line(cluster, node)
+            yield drain_line(cluster, node, is_self=node == asked)
 
 
 def run_activate(options: argparse.Namespace) -> Iterator[Line]:
