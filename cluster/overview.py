@@ -29,6 +29,8 @@ from cluster.slots import SlotSet
 COPY_BYTES_PER_S = 30_000_000
 COPY_KEYS_PER_S = 300_000
 COPY_SETUP_S = 0.1
+#: `meridian-ctl` compares this text, so it must not be reworded.
+STARTING = "this node is starting and waits for the other members; try again in a moment"
 _NAMED_MAX = 8
 _LOST_MAJORITY = (
     "after a recovery, a partition waits for all its nodes, also in other datacenters. Start "

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from attrs import frozen
 
-from cluster.overview import Moves
+from cluster.overview import STARTING, Moves
 from tools.ctl.cluster import Cluster, Plan, Status
 from tools.ctl.output import Failure, Line, duration, labels, plural, size, table
 
@@ -68,11 +68,24 @@ def datacenter_lines(status: Status) -> Iterator[str]:
         yield f"datacenter {it.name}: {it.in_sync} of {it.copies} copies in sync{lag}"
 
 
+def member_status(cluster: Cluster, pace: Pace) -> Status:
+    """Returns the status after a change. Raises `Failure` if the server has lost its map.
+
+    After a recovery, the server starts again in the new cluster, and has no map for a moment.
+    """
+    bar = _Bar(pace)
+    while not (status := cluster.status()).is_formed:
+        if STARTING not in status.troubles:
+            raise Failure(_HAS_LEFT)
+        bar.pause(status)
+    return status
+
+
 def watch_moves(cluster: Cluster, pace: Pace, *, is_endless: bool = False) -> Iterator[Line]:
     """Shows the progress until no move is left, or with `is_endless` until interrupted."""
     bar = _Bar(pace)
     while True:
-        status = cluster.status()
+        status = cluster.status() if is_endless else member_status(cluster, pace)
         yield from bar.update(status)
         if is_endless:
             pace.sleep(pace.interval_s)
@@ -86,7 +99,7 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
     """Shows the progress until nothing moves and nothing is left to plan."""
     bar = _Bar(pace)
     while True:
-        status = cluster.status()
+        status = member_status(cluster, pace)
         if status.moves.items:
             yield from bar.update(status)
         elif _is_idle(plan := _automatic_plan(cluster)):

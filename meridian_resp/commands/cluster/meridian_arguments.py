@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from cluster.identity import Endpoint, NodeId, parse_endpoint
 from cluster.membership.node_metadata import WEIGHT_MAX, WEIGHT_MIN
+from cluster.overview import STARTING
 from cluster.rebalancing import AUTO_REBALANCE
 from cluster.redis_ids import from_redis_id
 from cluster.slots import SlotSet
@@ -28,7 +29,6 @@ UNFORMED: Final = (
     "ERR this node belongs to no cluster yet; MERIDIAN JOIN (meridian-ctl join) connects"
     " with other nodes, MERIDIAN FORM (meridian-ctl form) forms a cluster"
 )
-STARTING: Final = "this node is starting and waits for the other members; try again in a moment"
 #: Settings of the whole cluster, with the values that they take.
 SETTINGS: Final = {AUTO_REBALANCE: ("yes", "no")}
 _SHOWN_MAX: Final = 5

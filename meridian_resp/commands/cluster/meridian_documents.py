@@ -14,12 +14,11 @@ from cluster.membership.messages import MemberStatus
 from cluster.metadata.libraries import settings_of
 from cluster.metadata.partition_changes import plan_moves
 from cluster.metadata.values import ClusterMap, MapMember, MemberState
-from cluster.overview import Overview
+from cluster.overview import STARTING, Overview
 from cluster.placement.planning import ClusterPlan
 from cluster.requests import ClusterRequestRefused, CollectReports
 from cluster.ring import virtual_nodes
 from cluster.slots import SLOT_COUNT
-from meridian_resp.commands.cluster.meridian_arguments import STARTING
 from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, plain, roles_of
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from tests.tools.ctl.cluster_server import cluster_server, ran
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster
 from tools.ctl.output import Failure
-from tools.ctl.progress import Pace, wait_drained
+from tools.ctl.progress import Pace, wait_drained, wait_settled
 
 Capture = pytest.CaptureFixture[str]
 A, B, C, D = (node_id(number) for number in range(4))
@@ -119,6 +119,21 @@ def test_a_removed_node_confirms_only_that_it_is_empty_itself(
     code, lines, error = ran(cluster, capsys, "decommission", "db1", *waiting)
     assert (code, lines) == (1, ["db1 will be removed when it is empty"])
     assert "has left the cluster" in error
+
+
+def test_a_removed_node_does_not_report_the_end_of_the_moves(capsys: Capture) -> None:
+    cluster = removed_after_a_change(committed(DRAINING))
+    code, _, error = ran(cluster, capsys, "commit", "14", "--wait")
+    assert code == 1 and "has left the cluster" in error
+
+
+def test_waiting_goes_on_while_the_node_starts_again_after_a_recovery() -> None:
+    cluster = fake_cluster()
+    cluster.is_starting = True
+    pace = Pace(sleep=lambda _: cluster.set_map(first_map(1)))
+    with cluster_server(cluster) as server, Connection(server.address) as connection:
+        (line,) = wait_settled(Cluster(connection), pace)
+    assert line.text == "no more partitions to move"
 
 
 def test_waiting_fails_without_progress() -> None:
