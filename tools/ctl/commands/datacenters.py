@@ -10,7 +10,7 @@ from tools.ctl.cluster import Cluster, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.commands.changes import accept_loss, add_consent, outcome_line
 from tools.ctl.output import Failure, Line
-from tools.ctl.progress import Pace, datacenter_lines, wait_settled
+from tools.ctl.progress import Pace, datacenter_lines, member_status, wait_settled
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -48,11 +48,13 @@ def run_copies(options: argparse.Namespace) -> Iterator[Line]:
 
 
 def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
+    name = options.name
     with cluster_of(options) as cluster:
-        document = cluster.document("SWITCHOVER", options.name)
-        yield outcome_line(document, f"{options.name} is the home; the leaders are moving there")
+        document = cluster.document("SWITCHOVER", name)
+        yield outcome_line(document, f"{name} is the home; the leaders are moving there")
         if options.wait:
-            yield _last_line((yield from _wait_until(cluster, _is_at_home)))
+            status = yield from _wait_until(cluster, lambda it: _has_switched(it, name))
+            yield _last_line(status)
 
 
 def run_failover(options: argparse.Namespace) -> Iterator[Line]:
@@ -82,11 +84,17 @@ def _is_in_sync(status: Status, name: str) -> bool:
     )
 
 
+def _has_switched(status: Status, name: str) -> bool:
+    if status.home_datacenter != name:
+        raise Failure(f"another command has made {status.home_datacenter} the home meanwhile")
+    return _is_at_home(status)
+
+
 def _is_at_home(status: Status) -> bool:
     is_moving = any(move.state != "queued" for move in status.moves.items)
     # Waiting does not help slots without an owner, which are one of the reasons.
     is_served = len(status.unserved) <= bool(status.slots_unowned)
-    return status.is_formed and is_served and not is_moving
+    return is_served and not is_moving
 
 
 def _wait_until(
@@ -98,7 +106,7 @@ def _wait_until(
         Failure: nothing has progressed for a long time.
     """
     pace, last, changed_at = Pace(), None, 0.0
-    while not is_done(status := cluster.status()):
+    while not is_done(status := member_status(cluster, pace)):
         progress = len(status.moves.items), [it.in_sync for it in status.datacenters]
         if progress != last:
             last, changed_at = progress, pace.clock()

@@ -1,15 +1,25 @@
-"""`meridian-ctl datacenter failover --wait` reports success only if all slots are served."""
+"""With `--wait`, `meridian-ctl datacenter` reports success only if the change is complete."""
 
 from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
 
-from cluster.metadata.commands import AcceptLoss
+from cluster.metadata.commands import AcceptLoss, SetCopies
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.values import ClusterMap
 from cluster.requests import Done, Request
-from tests.cluster.metadata.maps import first_map
+from cluster.versions import PROTOCOL_MAX
+from tests.cluster.metadata.maps import first_map, initial_of, member, run
 from tests.harness.fake_cluster import fake_cluster
 from tests.tools.ctl.cluster_server import ran
+
+
+def with_copies() -> ClusterMap:
+    """Returns a map with the nodes 0 to 2 in the home dc1, and copies on 3 to 5 in dc2."""
+    members = [member(number, "dc1" if number < 3 else "dc2") for number in range(6)]
+    first = initial_map(initial_of([replace(it, protocol_max=PROTOCOL_MAX) for it in members]))
+    return run(first, SetCopies("dc2", 3))
 
 
 @pytest.mark.parametrize("is_done", [True, False])
@@ -28,3 +38,9 @@ def test_done_is_printed_only_if_no_slots_are_left_unassigned(
     code, lines, complaint = ran(cluster, capsys, *words)
     assert (code == 0, "done" in lines) == (is_done, is_done)
     assert ("no copy of 128 slots" in complaint) != is_done
+
+
+def test_a_switchover_that_was_taken_back_fails(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = fake_cluster(with_copies())
+    code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
+    assert code == 1 and "has made dc1 the home" in complaint
