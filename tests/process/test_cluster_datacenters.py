@@ -32,7 +32,7 @@ def switch_under_load(node: ClusterProcess, name: str) -> None:
     thread.start()
     try:
         assert ctl(node, "datacenter", "switchover", name, "--wait") == 0
-        wait_until(lambda: leading(node) == {name}, 60, "all voters are at home", pause_s=0.5)
+        assert leading(node) == {name}
     finally:
         stop.set()
         thread.join()

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from tools.ctl.cluster import Cluster, Status, cluster_of
+from tools.ctl.cluster import Cluster, Node, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.commands.changes import accept_loss, add_consent, outcome_line
 from tools.ctl.output import Failure, Line
@@ -53,7 +53,7 @@ def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
         document = cluster.document("SWITCHOVER", name)
         yield outcome_line(document, f"{name} is the home; the leaders are moving there")
         if options.wait:
-            status = yield from _wait_until(cluster, lambda it: _has_switched(it, name))
+            status = yield from _wait_until(cluster, lambda it: _has_switched(cluster, it, name))
             yield _last_line(status)
 
 
@@ -84,10 +84,18 @@ def _is_in_sync(status: Status, name: str) -> bool:
     )
 
 
-def _has_switched(status: Status, name: str) -> bool:
+def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
     if status.home_datacenter != name:
         raise Failure(f"another command has made {status.home_datacenter} the home meanwhile")
-    return _is_at_home(status)
+    return _is_at_home(status) and _has_metadata_voters(cluster.nodes(), name)
+
+
+def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
+    """Returns whether the voters of the metadata log are at home, or cannot move there."""
+    may_vote = any(
+        it.datacenter == home and it.state == "active" and "rebalancer" in it.roles for it in nodes
+    )
+    return not may_vote or {it.datacenter for it in nodes if it.is_metadata_voter} == {home}
 
 
 def _is_at_home(status: Status) -> bool:

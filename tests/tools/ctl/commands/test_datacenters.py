@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 from msgspec.structs import replace
 
-from cluster.metadata.commands import AcceptLoss, SetCopies
+from cluster.membership.node_metadata import ALL_ROLES, Role
+from cluster.metadata.commands import AcceptLoss, SetCopies, SetHome
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap
 from cluster.requests import Done, Request
 from cluster.versions import PROTOCOL_MAX
-from tests.cluster.metadata.maps import first_map, initial_of, member, run
+from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
 from tests.harness.fake_cluster import fake_cluster
 from tests.tools.ctl.cluster_server import ran
+from tools.ctl.commands import datacenters
+from tools.ctl.progress import Pace
 
 
-def with_copies() -> ClusterMap:
+def with_copies(roles_in_dc2: Role = ALL_ROLES) -> ClusterMap:
     """Returns a map with the nodes 0 to 2 in the home dc1, and copies on 3 to 5 in dc2."""
-    members = [member(number, "dc1" if number < 3 else "dc2") for number in range(6)]
+    members = [member(n) if n < 3 else member(n, "dc2", roles=roles_in_dc2) for n in range(6)]
     first = initial_map(initial_of([replace(it, protocol_max=PROTOCOL_MAX) for it in members]))
     return run(first, SetCopies("dc2", 3))
 
@@ -44,3 +48,30 @@ def test_a_switchover_that_was_taken_back_fails(capsys: pytest.CaptureFixture[st
     cluster = fake_cluster(with_copies())
     code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
     assert code == 1 and "has made dc1 the home" in complaint
+
+
+@pytest.mark.parametrize(
+    ("roles", "steps_left"), [(ALL_ROLES, 0), (ALL_ROLES & ~Role.REBALANCER, 3)]
+)
+def test_a_switchover_waits_for_the_voters_of_the_metadata_log(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    roles: Role,
+    steps_left: int,
+) -> None:
+    cluster = fake_cluster(finish_moves(run(with_copies(roles), SetHome("dc2"))))
+    steps = [range(3), range(0), range(6), range(3, 6)]
+
+    def change_voters(seconds: float = 0) -> None:
+        voters, control = {*map(node_id, steps.pop(0))}, cluster.figures.control
+        reports = {
+            node: replace(report, is_metadata_voter=node in voters)
+            for node, report in control.reports.items()
+        }
+        control = attrs.evolve(control, reports=reports)
+        cluster.figures = attrs.evolve(cluster.figures, control=control)
+
+    change_voters()
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(sleep=change_voters))
+    assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == 0
+    assert len(steps) == steps_left
