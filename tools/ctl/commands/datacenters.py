@@ -44,7 +44,15 @@ def run_copies(options: argparse.Namespace) -> Iterator[Line]:
         yield outcome_line(document, f"copies of each partition in {name}: {count}")
         if options.wait:
             yield from wait_settled(cluster, Pace())
-            yield _last_line((yield from _wait_until(cluster, lambda it: _is_in_sync(it, name))))
+            status = yield from _wait_until(cluster, lambda it: _is_in_sync(it, name))
+            placed = sum(it.copies for it in status.datacenters if it.name == name)
+            wanted = int(count) * status.partitions
+            if placed < wanted and name != status.home_datacenter:
+                raise Failure(
+                    f"the change was made, but {name} has only {placed} of {wanted} copies. It"
+                    f" needs {count} nodes that are up and active; meridian-ctl nodes lists them"
+                )
+            yield _last_line(status)
 
 
 def run_switchover(options: argparse.Namespace) -> Iterator[Line]:

@@ -10,6 +10,8 @@ from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata.commands import AcceptLoss, SetCopies, SetHome
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap
+from cluster.placement.planning import make_cluster_plan
+from cluster.reports import CopiesReport, RemoteReport
 from cluster.requests import Done, Request
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
@@ -75,3 +77,19 @@ def test_a_switchover_waits_for_the_voters_of_the_metadata_log(
     monkeypatch.setattr(datacenters, "Pace", lambda: Pace(sleep=change_voters))
     assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == 0
     assert len(steps) == steps_left
+
+
+@pytest.mark.parametrize(("count", "expected"), [(3, 0), (4, 1)])
+def test_waiting_for_more_copies_than_nodes_fails(
+    capsys: pytest.CaptureFixture[str], count: int, expected: int
+) -> None:
+    current = run(with_copies(), SetCopies("dc2", count))
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    cluster = fake_cluster(current)
+    remote = [RemoteReport(n, node_id(copy), 0) for n in current.partitions for copy in (3, 4, 5)]
+    reports = {**cluster.figures.control.reports, node_id(3): CopiesReport(remote=tuple(remote))}
+    control = attrs.evolve(cluster.figures.control, reports=reports)
+    cluster.figures = attrs.evolve(cluster.figures, control=control)
+    code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", str(count), "--wait")
+    assert code == expected
+    assert ("dc2 has only 384 of 512 copies" in complaint) == bool(expected)
