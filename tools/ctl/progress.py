@@ -103,6 +103,8 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
         if status.moves.items:
             yield from bar.update(status)
         elif _is_idle(plan := _automatic_plan(cluster)):
+            for note in plan.notes:
+                yield Line(f"note: {note}", {"event": "note", "text": note})
             yield Line("no more partitions to move", {"epoch": plan.epoch, "is_settled": True})
             return
         yield from bar.explain(status)

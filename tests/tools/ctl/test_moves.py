@@ -132,8 +132,15 @@ def test_waiting_goes_on_while_the_node_starts_again_after_a_recovery() -> None:
     cluster.is_starting = True
     pace = Pace(sleep=lambda _: cluster.set_map(first_map(1)))
     with cluster_server(cluster) as server, Connection(server.address) as connection:
-        (line,) = wait_settled(Cluster(connection), pace)
+        *_, line = wait_settled(Cluster(connection), pace)
     assert line.text == "no more partitions to move"
+
+
+def test_the_end_of_the_moves_names_what_the_plan_leaves_out() -> None:
+    cluster = fake_cluster(first_map(1))
+    with cluster_server(cluster) as server, Connection(server.address) as connection:
+        note, _ = wait_settled(Cluster(connection), Pace())
+    assert note.text == "note: There are active members for only 1 of 3 copies."
 
 
 def test_waiting_fails_without_progress() -> None:
