@@ -12,6 +12,7 @@ from tools.ctl.cluster import (
     Document,
     Outcome,
     Plan,
+    Status,
     cluster_of,
 )
 from tools.ctl.commands import add_command, add_group
@@ -329,9 +330,11 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 _confirm()
             yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
             return
+        unowned = cluster.status().slots_unowned
         is_accepted = yield from accept_loss(cluster, nodes, options)
         if is_accepted and options.wait:
             yield from wait_settled(cluster, Pace())
+            require_no_lost_slots(cluster.status(), unowned)
 
 
 def accept_loss(
@@ -349,6 +352,15 @@ def accept_loss(
     document = cluster.document("ACCEPT-LOSS", epoch, *empty, *nodes)
     yield outcome_line(document, "the loss is accepted")
     return True
+
+
+def require_no_lost_slots(status: Status, unowned_before: int) -> None:
+    """Raises `Failure` if an accepted loss has left more slots without an owner."""
+    if (count := status.slots_unowned - unowned_before) > 0:
+        raise Failure(
+            f"the failover has found no copy of {count} slots, so they are not served. "
+            "meridian-ctl map lists them. CLUSTER ADDSLOTSRANGE starts them without keys"
+        )
 
 
 def _confirm() -> None:

@@ -8,7 +8,12 @@ from typing import TYPE_CHECKING
 
 from tools.ctl.cluster import Cluster, Node, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
-from tools.ctl.commands.changes import accept_loss, add_consent, outcome_line
+from tools.ctl.commands.changes import (
+    accept_loss,
+    add_consent,
+    outcome_line,
+    require_no_lost_slots,
+)
 from tools.ctl.output import Failure, Line
 from tools.ctl.progress import Pace, datacenter_lines, member_status, wait_settled
 
@@ -76,11 +81,7 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
         yield from accept_loss(cluster, nodes, options)
         if options.wait:
             status = yield from _wait_until(cluster, _is_at_home)
-            if (count := status.slots_unowned - unowned) > 0:
-                raise Failure(
-                    f"the failover has found no copy of {count} slots, so they are not served. "
-                    "meridian-ctl map lists them. CLUSTER ADDSLOTSRANGE starts them without keys"
-                )
+            require_no_lost_slots(status, unowned)
             yield _last_line(status)
 
 

@@ -29,8 +29,11 @@ def with_copies(roles_in_dc2: Role = ALL_ROLES) -> ClusterMap:
 
 
 @pytest.mark.parametrize("is_done", [True, False])
-def test_done_is_printed_only_if_no_slots_are_left_unassigned(
-    capsys: pytest.CaptureFixture[str], is_done: bool
+@pytest.mark.parametrize(
+    "command", ["datacenter failover --accept-loss dc1", f"recover --accept-loss {node_id(1)}"]
+)
+def test_an_accepted_loss_succeeds_only_if_no_slots_are_left_unassigned(
+    capsys: pytest.CaptureFixture[str], command: str, is_done: bool
 ) -> None:
     cluster = fake_cluster(before := first_map(3))
     partitions = {n: p for n, p in before.partitions.items() if n or is_done}
@@ -40,9 +43,8 @@ def test_done_is_printed_only_if_no_slots_are_left_unassigned(
             cluster.set_map(replace(before, partitions=partitions))
 
     cluster.on_request, cluster.answer = fail_over, lambda _: Done("a loss", 1)
-    words = "datacenter", "failover", "--accept-loss", "dc1", "--yes", "--wait"
-    code, lines, complaint = ran(cluster, capsys, *words)
-    assert (code == 0, "done" in lines) == (is_done, is_done)
+    code, lines, complaint = ran(cluster, capsys, *command.split(), "--yes", "--wait")
+    assert (code == 0) == is_done and (is_done or "done" not in lines)
     assert ("no copy of 128 slots" in complaint) != is_done
 
 
