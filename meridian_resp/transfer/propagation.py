@@ -23,7 +23,7 @@ from meridian_resp.transfer.payloads import Extension, extension_of, write_paylo
 from meridian_resp.types.hashes.expiries import COMMAND_EXPIRY_MS_MAX
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 from meridian_resp.types.lists.value import AtEnd
-from meridian_resp.types.streams.ids import ID_BYTES, format_id
+from meridian_resp.types.streams.ids import ID_BYTES, ID_MAX, format_id
 from meridian_resp.types.streams.value import (
     Edit,
     Stream,
@@ -186,6 +186,8 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
     if isinstance(change, LongRemoval):
         return [trimming]
     edit = change.change
+    if isinstance(edit, Edit) and edit.event == "xsetid":
+        return _counters(key, stream)
     if not isinstance(edit, Edit) or edit.event not in _ENTRY_EVENTS:
         return None
     commands = _of_stream_records(key, edit, stream)
@@ -199,6 +201,16 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
             last_id = format_id(stream.last_id)
             commands.append([b"XSETID", key, last_id, b"MAXDELETEDID", format_id(deleted_id)])
     return [*commands, trimming] if edit.trimmed else commands
+
+
+def _counters(key: bytes, stream: Stream) -> list[Words] | None:
+    """Unlike 7.0, Redis 7.4 refuses a last id below the highest deleted id that it has so far."""
+    if stream.last_id < stream.deleted_id:
+        return None
+    added = b"%d" % stream.entries_added
+    last = [b"XSETID", key, format_id(stream.last_id), b"ENTRIESADDED", added]
+    first = [b"XSETID", key, format_id(ID_MAX), b"MAXDELETEDID", format_id(stream.deleted_id)]
+    return [first, last] if stream.deleted_id else [last]
 
 
 def _of_stream_records(key: bytes, edit: Edit, stream: Stream) -> list[Words] | None:
@@ -312,7 +324,7 @@ del unlink rename renamenx copy move flushdb flushall swapdb
 mset msetnx append setrange incr decr incrby decrby setbit bitfield
 lpush rpush lpushx rpushx lpop rpop lmove rpoplpush lset linsert lrem ltrim
 smove sunionstore sinterstore sdiffstore zpopmin zpopmax zdiffstore
-xdel xsetid xack
+xdel xack
 xgroup|create xgroup|setid xgroup|destroy xgroup|createconsumer xgroup|delconsumer
 """
 

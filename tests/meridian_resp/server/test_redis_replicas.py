@@ -119,6 +119,25 @@ async def test_trimming_with_a_mode_keeps_the_highest_deleted_id_of_a_replica(
     )
 
 
+async def test_a_replica_gets_no_xsetid_below_its_highest_deleted_id(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    """Redis 7.4 would refuse it, and then the entries with lower ids than its last one."""
+    client = connect(server)
+    await client.ask("XADD s 5 f v")
+    replica = await attach(server)
+    await client.ask("XSETID s 6", "XDEL s 5")
+    assert await replica.commands() == ["XSETID s 6-0 ENTRIESADDED 1", "XDEL s 5"]
+    await client.ask("XSETID s 4")
+    payload = parse(await client.ask("DUMP s")).decode("latin-1")
+    assert await replica.commands() == [f"RESTORE s 0 {payload} REPLACE ABSTTL"]
+    await client.ask("XSETID s 3 MAXDELETEDID 2 ENTRIESADDED 7")
+    assert (await replica.commands())[1:-1] == [
+        f"XSETID s {2**64 - 1}-{2**64 - 1} MAXDELETEDID 2-0",
+        "XSETID s 3-0 ENTRIESADDED 7",
+    ]
+
+
 async def test_a_command_without_a_rule_is_sent_as_its_results(
     server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
