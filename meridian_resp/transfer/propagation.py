@@ -18,7 +18,7 @@ from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.values import NO_KIND, Entry, Live
-from meridian_resp.protocol.numbers import format_double
+from meridian_resp.protocol.numbers import INT64_MIN, format_double
 from meridian_resp.transfer.payloads import Extension, extension_of, write_payload
 from meridian_resp.types.hashes.expiries import COMMAND_EXPIRY_MS_MAX
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
@@ -285,6 +285,12 @@ def _bitop(spec: CommandSpec, arguments: Words, key: bytes, change: Live | None)
     return [b"DEL", key] if change is None else _whole(key, change)
 
 
+def _lrem(spec: CommandSpec, arguments: Words, key: bytes, change: Change) -> Words:
+    """Redis 7.4 refuses the lowest count. Like 0, it removes all matches."""
+    count = b"0" if int(arguments[2]) == INT64_MIN else arguments[2]
+    return [b"LREM", key, count, arguments[3]]
+
+
 def _restore(spec: CommandSpec, arguments: Words, key: bytes, change: Live | None) -> Words:
     """Encodes the value again, because the given payload may be too new for the replica."""
     if change is None:
@@ -322,7 +328,7 @@ def _each(names: str, rewrite: Rewrite) -> Iterable[tuple[str, Rewrite]]:
 _AS_GIVEN: Final = """
 del unlink rename renamenx copy move flushdb flushall swapdb
 mset msetnx append setrange incr decr incrby decrby setbit bitfield
-lpush rpush lpushx rpushx lpop rpop lmove rpoplpush lset linsert lrem ltrim
+lpush rpush lpushx rpushx lpop rpop lmove rpoplpush lset linsert ltrim
 smove sunionstore sinterstore sdiffstore zpopmin zpopmax zdiffstore
 xdel xack
 xgroup|create xgroup|setid xgroup|destroy xgroup|createconsumer xgroup|delconsumer
@@ -338,6 +344,7 @@ REWRITES: Final[dict[str, Rewrite]] = dict(
         *_each("restore restore-asking", _restore),
         ("set", _set),
         ("bitop", _bitop),
+        ("lrem", _lrem),
         ("incrbyfloat", _keeping_expiry),
     ]
 )

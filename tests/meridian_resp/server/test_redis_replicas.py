@@ -89,6 +89,8 @@ async def server() -> AsyncIterator[SimulatedServer]:
          " XGROUP SETID s g 5-0 ENTRIESREAD 1; EXEC"),
         ("MSETEX 1 a 1; DELIFEQ a 1; HSETEX h FIELDS 1 f v; HGETDEL h FIELDS 1 f",
          "SET a 1; DEL a; HSET h f v; HDEL h f"),
+        (f"RPUSH l a b a b; LREM l -1 a; LREM l {-2**63} b",
+         "RPUSH l a b a b; LREM l -1 a; LREM l 0 b"),
         ("XADD s 1 f v; XDELEX s IDS 1 1", "XADD s 1-0 f v; XDEL s 1-0"),
         ("SET a 1; BITOP or r a b; BITOP diff r a b; BITOP DIFF1 r b a; BITOP ANDOR r a a;"
          " BITOP ONE r b",
