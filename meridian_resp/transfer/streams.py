@@ -147,7 +147,7 @@ class StreamReader:
         if self._has_counters:
             self._id()  # the id of the first entry, which is redundant
             deleted_id, added = self._id(), self._cursor.length()
-        require(last_id >= entries.last_id and len(entries) <= added <= INT64_MAX)
+        require(last_id >= entries.last_id and len(entries) <= added)
         yield from self._put(counters_record(last_id, deleted_id, added))
         for _ in range(self._cursor.length()):
             yield from self._read_group()
@@ -209,7 +209,9 @@ class StreamReader:
         cursor, stream = self._cursor, self._stream
         name, last_id = (yield from self._name()), self._id()
         read = _signed(cursor.length()) if self._has_counters else stream.added_until(last_id)
-        require(read >= UNKNOWN and stream.find_group(name) is None)
+        if read < UNKNOWN:  # the counter has overflowed in Redis
+            read = INT64_MAX
+        require(stream.find_group(name) is None)
         yield from self._put(ConsumerGroup(name, tag_of(name)).record(last_id, read))
         group, total = stream.groups[tag_of(name)], cursor.length()
         unowned: dict[int, tuple[int, int]] = {}

@@ -113,6 +113,14 @@ def stream_node(items: list[bytes | int], entries: int) -> bytes:
     return b"\x0f\x01\x10%b%b%c\x06\0\0" % (ID, node, entries)
 
 
+def test_counters_of_a_stream_that_have_overflowed_in_redis_stop_at_their_limit() -> None:
+    overflowed = b"\x81" + (1 << 63).to_bytes(8)
+    stream = read(
+        b"\x13\0\0\x05" + bytes(5) + b"%b\x01\x01g\x05\0%b\0\0" % (overflowed, overflowed)
+    )
+    assert stream.entries_added == stream.find_group(b"g").entries_read == (1 << 63) - 1
+
+
 def test_the_fields_of_a_stream_entry_are_limited() -> None:
     with pytest.raises(CommandError, match="value-size-max-bytes"):
         read(stream_node([1, 0, 2000, *[b""] * 2000, 0], 1))
