@@ -30,7 +30,7 @@ from storage.compaction.frames import (
 )
 from storage.compaction.job import Job, JobResult, decode_result, encode_job
 from storage.compaction.shares import Shares
-from storage.errors import ClosedError, StorageError, WorkerError
+from storage.errors import ClosedError, CorruptionError, StorageError, WorkerError
 
 #: Read at import, so it describes the code that this process runs.
 GREETING = read_greeting()
@@ -282,7 +282,10 @@ class _Worker:
             await self._stdin.send_all(encode_message(Kind.JOB, encode_job(job)))
         except trio.BrokenResourceError:
             raise WorkerError(name, "the worker exited") from None
-        length, kind, leaving = decode_head(await self._read(HEAD_BYTES, name))
+        try:
+            length, kind, leaving = decode_head(await self._read(HEAD_BYTES, name))
+        except CorruptionError as error:  # very long keys can make a result too long
+            raise WorkerError(name, error.detail) from None
         body = await self._read(length, name)
         self.is_usable = not leaving
         if kind is Kind.RESULT:

@@ -9,6 +9,7 @@ from shutil import copytree
 import pytest
 import trio
 
+from storage.compaction import frames
 from storage.compaction.executor import WORKER_ATTEMPTS, InProcessExecutor, WorkerExecutor
 from storage.compaction.job import (
     CompactionJob,
@@ -80,6 +81,20 @@ async def test_job_runs_here_when_workers_fail_twice(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(executor.pool, "execute", fail)
     assert (await executor.run(JOB)).tables == ()
     assert attempts == [JOB] * WORKER_ATTEMPTS
+    assert executor.fallbacks == 1
+
+
+async def test_job_runs_here_if_its_result_is_too_long_for_a_message(
+    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(frames, "MESSAGE_BYTES_MAX", 1000)
+    files, batch, key = OsFileSystem(str(tmp_path)), WriteBatch(), b"k" * 1000
+    batch.put(key, encode_string(1, b"v"))
+    segment = SegmentInput(1, write_segment(files, 1, [batch]))
+    executor = WorkerExecutor(files, 1)
+    await nursery.start(executor.serve)
+    result = await executor.run(FlushJob(str(tmp_path), (segment,), 2, TableOptions()))
+    assert [table.smallest for table in result.tables] == [key]
     assert executor.fallbacks == 1
 
 
