@@ -53,6 +53,8 @@ _RETRY_S: Final = 1.0
 _RETRY_S_MAX: Final = 60.0
 _WAIT_S: Final = 1.0
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
+#: The payload of a string also has a type, a length and a footer.
+_STRING_FRAMING_BYTES: Final = 1 + 9 + 10
 #: Attempts to connect cannot be interrupted, so they may outlive their link.
 _CONNECTING_MAX: Final = 8
 _HIDDEN_MAX: Final = 10_000
@@ -415,7 +417,7 @@ class PrimaryLink:
         logger.info("Loading a snapshot of %d bytes from the primary", link.downloaded_bytes)
         settings = self._settings
         limit = min(settings.proto_max_bulk_len_bytes, settings.client_query_buffer_limit_bytes)
-        reader = RdbReader(file, limit)
+        reader = RdbReader(file, limit + _STRING_FRAMING_BYTES)
         items, libraries, notes = reader.items(), list[bytes](), set[str]()
         self._set_state(link, LinkState.LOADING)
         try:

@@ -305,6 +305,15 @@ def test_meridian_replicates_meridian_with_a_user_and_tls(
     assert information(writer, "stats")["sync_full"] == "1"
 
 
+def test_a_snapshot_may_have_a_string_of_the_greatest_length(servers: Servers) -> None:
+    options = "--proto-max-bulk-len", "1mb"
+    linked = servers.link(*[servers.start(meridian_server, *options) for _ in range(2)])
+    linked.writer.do("SETBIT", "k", (8 << 20) - 1, 1)
+    linked.attach()
+    linked.wait_caught_up()
+    assert linked.reader.value("STRLEN", "k") == 1 << 20
+
+
 def test_indexes_reach_a_meridian_replica_and_do_not_disturb_a_redis(servers: Servers) -> None:
     primary = servers.start(meridian_server)
     linked = servers.link(primary, servers.start(meridian_server))
