@@ -96,6 +96,8 @@ def _is_in_sync(status: Status, name: str) -> bool:
 def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
     if status.home_datacenter != name:
         raise Failure(f"another command has made {status.home_datacenter} the home meanwhile")
+    if not status.datacenters:  # without remote copies, members of any datacenter may vote
+        return _is_at_home(status)
     return _is_at_home(status) and _has_metadata_voters(cluster.nodes(), name)
 
 

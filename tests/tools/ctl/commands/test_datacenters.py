@@ -81,6 +81,17 @@ def test_a_switchover_waits_for_the_voters_of_the_metadata_log(
     assert len(steps) == steps_left
 
 
+def test_without_copies_a_switchover_does_not_wait_for_voters_in_other_datacenters(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = fake_cluster(run(with_copies(), SetCopies("dc2", 0)))
+    control = cluster.figures.control
+    reports = {node: replace(it, is_metadata_voter=True) for node, it in control.reports.items()}
+    cluster.figures = attrs.evolve(cluster.figures, control=attrs.evolve(control, reports=reports))
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
+    assert ran(cluster, capsys, "datacenter", "switchover", "dc1", "--wait")[0] == 0
+
+
 @pytest.mark.parametrize(("count", "expected"), [(3, 0), (4, 1)])
 def test_waiting_for_more_copies_than_nodes_fails(
     capsys: pytest.CaptureFixture[str], count: int, expected: int
