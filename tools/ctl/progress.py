@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from attrs import frozen
 
 from cluster.overview import STARTING, Moves
-from tools.ctl.cluster import Cluster, Plan, Status
+from tools.ctl.cluster import Cluster, Document, Outcome, Plan, Status
 from tools.ctl.output import Failure, Line, duration, labels, plural, size, table
 
 BAR_WIDTH = 16
@@ -66,6 +66,16 @@ def datacenter_lines(status: Status) -> Iterator[str]:
     for it in status.datacenters:
         lag = f", lag {it.lag_ms} ms" if it.in_sync else ""
         yield f"datacenter {it.name}: {it.in_sync} of {it.copies} copies in sync{lag}"
+
+
+def wait_applied(cluster: Cluster, outcome: Document, pace: Pace) -> None:
+    """Waits until the server's own map has a change, or until the server has no map.
+
+    The reply to a change comes from the metadata leader, and can arrive before the new map.
+    """
+    bar, epoch = _Bar(pace), outcome.shaped(Outcome).epoch
+    while (status := cluster.status()).is_formed and status.epoch < epoch:
+        bar.pause(status, f"the asked node does not have the map of epoch {epoch}")
 
 
 def member_status(cluster: Cluster, pace: Pace) -> Status:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from cluster.metadata import commands as c
 from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
-from cluster.requests import Request
+from cluster.requests import Done, Request
 from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.harness.cluster_statistics import statistics_of
@@ -16,6 +16,7 @@ from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import cluster_server, ran
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster
+from tools.ctl.commands import changes
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace, wait_drained, wait_settled
 
@@ -176,3 +177,21 @@ def test_waiting_shows_why_a_node_keeps_its_copies_after_the_moves() -> None:
                 shown.append((pace.clock(), line.text))
     ((at_s, text),) = shown
     assert at_s == 12 and text.startswith("! ")
+
+
+@pytest.mark.parametrize("command", ["drain db1", "weight db1 2", "commit 1"])
+def test_waiting_begins_when_the_asked_node_has_the_change(
+    capsys: Capture, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    before = finish_moves(committed(JOINED))
+    after = finish_moves(committed(run(before, c.SetMemberState(B, MemberState.DRAINING))))
+    cluster = fake_cluster(before)
+    cluster.answer = lambda _: Done("", before.epoch + 1)
+
+    def catch_up(seconds: float) -> None:
+        cluster.set_map(after)
+        cluster.figures = statistics_of(after)
+
+    monkeypatch.setattr(changes, "Pace", lambda: Pace(sleep=catch_up, stuck_s=5))
+    assert ran(cluster, capsys, *command.split(), "--wait")[0] == 0
+    assert cluster.map() is after

@@ -21,6 +21,7 @@ from tools.ctl.progress import (
     Pace,
     drain_line,
     moves_lines,
+    wait_applied,
     wait_drained,
     wait_settled,
     watch_moves,
@@ -54,8 +55,10 @@ def _change(
 ) -> Iterator[Line]:
     """Requests a change and shows its outcome; with `waits`, also the resulting moves."""
     with cluster_of(options) as cluster:
-        yield outcome_line(cluster.document(*words), done)
+        document = cluster.document(*words)
+        yield outcome_line(document, done)
         if waits:
+            wait_applied(cluster, document, Pace())
             yield from wait_settled(cluster, Pace())
 
 
@@ -150,6 +153,7 @@ def _empty_node(
         yield outcome_line(document, f"{name} {done}")
         node = document.shaped(Outcome).node
         if options.wait:
+            wait_applied(cluster, document, Pace())
             yield from wait_drained(cluster, node, Pace(), is_self=node == asked)
         else:
             yield drain_line(cluster, node, is_self=node == asked)
@@ -234,16 +238,19 @@ def _plan_lines(plan: Plan, moves_max: int | None) -> Iterator[str]:
 
 def run_commit(options: argparse.Namespace) -> Iterator[Line]:
     with cluster_of(options) as cluster:
-        yield _commit(cluster, options.epoch)
+        document, epoch = _commit(cluster, options.epoch)
+        yield outcome_line(document, f"committed the plan of {epoch}")
         if options.wait:
+            wait_applied(cluster, document, Pace())
             yield from watch_moves(cluster, Pace())
         elif (moves := cluster.status().moves).items:
             yield Line(next(moves_lines(moves, {}, 0)), {"moving": len(moves.items)})
 
 
-def _commit(cluster: Cluster, epoch: int | None) -> Line:
+def _commit(cluster: Cluster, epoch: int | None) -> tuple[Document, int]:
+    """Returns the outcome, and the epoch of the committed plan."""
     if epoch is not None:
-        return outcome_line(cluster.document("COMMIT", epoch), f"committed the plan of {epoch}")
+        return cluster.document("COMMIT", epoch), epoch
     epoch = cluster.map().epoch
     for _ in range(COMMIT_ATTEMPTS - 1):
         try:

@@ -15,7 +15,7 @@ from tools.ctl.commands.changes import (
     require_no_lost_slots,
 )
 from tools.ctl.output import Failure, Line
-from tools.ctl.progress import Pace, datacenter_lines, member_status, wait_settled
+from tools.ctl.progress import Pace, datacenter_lines, member_status, wait_applied, wait_settled
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -48,6 +48,7 @@ def run_copies(options: argparse.Namespace) -> Iterator[Line]:
         document = cluster.document("COPIES", name, count)
         yield outcome_line(document, f"copies of each partition in {name}: {count}")
         if options.wait:
+            wait_applied(cluster, document, Pace())
             yield from wait_settled(cluster, Pace())
             status = yield from _wait_until(cluster, lambda it: _is_in_sync(it, name))
             placed = sum(it.copies for it in status.datacenters if it.name == name)
@@ -66,6 +67,7 @@ def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
         document = cluster.document("SWITCHOVER", name)
         yield outcome_line(document, f"{name} is the home; the leaders are moving there")
         if options.wait:
+            wait_applied(cluster, document, Pace())
             status = yield from _wait_until(cluster, lambda it: _has_switched(cluster, it, name))
             yield _last_line(status)
 

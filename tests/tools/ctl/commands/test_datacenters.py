@@ -54,6 +54,16 @@ def test_a_switchover_that_was_taken_back_fails(capsys: pytest.CaptureFixture[st
     assert code == 1 and "has made dc1 the home" in complaint
 
 
+def test_an_older_map_of_the_asked_node_does_not_fail_a_switchover(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = fake_cluster(before := with_copies(ALL_ROLES & ~Role.REBALANCER))
+    after = finish_moves(run(before, SetHome("dc2")))
+    cluster.answer = lambda _: Done("", before.epoch + 1)
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(sleep=lambda _: cluster.set_map(after)))
+    assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == 0
+
+
 @pytest.mark.parametrize(
     ("roles", "steps_left"), [(ALL_ROLES, 0), (ALL_ROLES & ~Role.REBALANCER, 3)]
 )
