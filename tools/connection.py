@@ -130,7 +130,7 @@ class Connection:
         try:
             return step()
         except TimeoutError as error:
-            if self._explain_wait is None or error.errno:  # with a number, TCP has given up
+            if self._explain_wait is None or error.errno:  # only a TCP timeout has an errno
                 raise
         self._explain_wait(
             f"waiting for a reply from {self.address}, for up to {self._timeout_s:g} s in all"

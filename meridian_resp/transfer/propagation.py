@@ -204,7 +204,11 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
 
 
 def _counters(key: bytes, stream: Stream) -> list[Words] | None:
-    """Unlike 7.0, Redis 7.4 refuses a last id below the highest deleted id that it has so far."""
+    """Returns the commands for XSETID; None if only the whole value describes it.
+
+    Unlike 7.0, Redis 7.4 refuses a last id below its current highest deleted id. So a first
+    command sets the deleted id, with a last id that is always accepted.
+    """
     if stream.last_id < stream.deleted_id:
         return None
     added = b"%d" % stream.entries_added

@@ -178,7 +178,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
             os.replace(temporary, path)
             sync_directory(directory)
     except BaseException:
-        with suppress(OSError):  # it may not exist, and the first error says more
+        with suppress(OSError):  # the file may not exist; keep the original error
             os.unlink(temporary)
         raise
     yield summary
