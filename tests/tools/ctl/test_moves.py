@@ -179,7 +179,9 @@ def test_waiting_shows_why_a_node_keeps_its_copies_after_the_moves() -> None:
     assert at_s == 12 and text.startswith("! ")
 
 
-@pytest.mark.parametrize("command", ["drain db1", "weight db1 2", "commit 1"])
+@pytest.mark.parametrize(
+    "command", ["drain db1", "weight db1 2", "commit 1", "recover --accept-loss db1 --yes"]
+)
 def test_waiting_begins_when_the_asked_node_has_the_change(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:

@@ -347,7 +347,10 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
 def accept_loss(
     cluster: Cluster, nodes: Sequence[str], options: argparse.Namespace
 ) -> Generator[Line, None, bool]:
-    """Shows the loss of these nodes and accepts it. Returns False if there is none."""
+    """Shows the loss of these nodes and accepts it. Returns False if there is none.
+
+    With `--wait`, it returns when the server's map has the change.
+    """
     loss = cluster.document("LOSS", *nodes)
     epoch = loss.shaped(Outcome).epoch
     yield Line(loss.shaped(Outcome).text, loss.data)
@@ -358,6 +361,8 @@ def accept_loss(
     empty = ("EMPTY", options.accept_empty) if options.accept_empty else ()
     document = cluster.document("ACCEPT-LOSS", epoch, *empty, *nodes)
     yield outcome_line(document, "the loss is accepted")
+    if options.wait:
+        wait_applied(cluster, document, Pace())
     return True
 
 
