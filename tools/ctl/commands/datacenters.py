@@ -104,11 +104,21 @@ def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
 
 
 def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
-    """Returns whether the voters of the metadata log are at home, or cannot move there."""
-    may_vote = any(
+    """Returns whether the home has all voters of the metadata log.
+
+    Raises:
+        Failure: they cannot move there.
+    """
+    if {it.datacenter for it in nodes if it.is_metadata_voter} == {home}:
+        return True
+    if not any(
         it.datacenter == home and it.state == "active" and "rebalancer" in it.roles for it in nodes
-    )
-    return not may_vote or {it.datacenter for it in nodes if it.is_metadata_voter} == {home}
+    ):
+        raise Failure(
+            f"the leaders are in {home}, but the voters of the metadata log cannot move there."
+            f" Do not stop the old home until {home} has an active node with the role rebalancer"
+        )
+    return False
 
 
 def _is_at_home(status: Status) -> bool:

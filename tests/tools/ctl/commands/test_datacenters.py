@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import attrs
 import pytest
 from msgspec.structs import replace
@@ -15,7 +17,7 @@ from cluster.reports import CopiesReport, RemoteReport
 from cluster.requests import Done, Request
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
-from tests.harness.fake_cluster import fake_cluster
+from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands import datacenters
 from tools.ctl.progress import Pace
@@ -26,6 +28,12 @@ def with_copies(roles_in_dc2: Role = ALL_ROLES) -> ClusterMap:
     members = [member(n) if n < 3 else member(n, "dc2", roles=roles_in_dc2) for n in range(6)]
     first = initial_map(initial_of([replace(it, protocol_max=PROTOCOL_MAX) for it in members]))
     return run(first, SetCopies("dc2", 3))
+
+
+def set_metadata_voters(cluster: FakeCluster, numbers: Iterable[int]) -> None:
+    voters, control = {*map(node_id, numbers)}, cluster.figures.control
+    reports = {n: replace(it, is_metadata_voter=n in voters) for n, it in control.reports.items()}
+    cluster.figures = attrs.evolve(cluster.figures, control=attrs.evolve(control, reports=reports))
 
 
 @pytest.mark.parametrize("is_done", [True, False])
@@ -57,7 +65,8 @@ def test_a_switchover_that_was_taken_back_fails(capsys: pytest.CaptureFixture[st
 def test_an_older_map_of_the_asked_node_does_not_fail_a_switchover(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = fake_cluster(before := with_copies(ALL_ROLES & ~Role.REBALANCER))
+    cluster = fake_cluster(before := with_copies())
+    set_metadata_voters(cluster, range(3, 6))
     after = finish_moves(run(before, SetHome("dc2")))
     cluster.answer = lambda _: Done("", before.epoch + 1)
     monkeypatch.setattr(datacenters, "Pace", lambda: Pace(sleep=lambda _: cluster.set_map(after)))
@@ -77,27 +86,20 @@ def test_a_switchover_waits_for_the_voters_of_the_metadata_log(
     steps = [range(3), range(0), range(6), range(3, 6)]
 
     def change_voters(seconds: float = 0) -> None:
-        voters, control = {*map(node_id, steps.pop(0))}, cluster.figures.control
-        reports = {
-            node: replace(report, is_metadata_voter=node in voters)
-            for node, report in control.reports.items()
-        }
-        control = attrs.evolve(control, reports=reports)
-        cluster.figures = attrs.evolve(cluster.figures, control=control)
+        set_metadata_voters(cluster, steps.pop(0))
 
     change_voters()
     monkeypatch.setattr(datacenters, "Pace", lambda: Pace(sleep=change_voters))
-    assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == 0
-    assert len(steps) == steps_left
+    code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
+    assert (code, len(steps)) == (1 if steps_left else 0, steps_left)
+    assert ("Do not stop the old home" in complaint) == bool(code)
 
 
 def test_without_copies_a_switchover_does_not_wait_for_voters_in_other_datacenters(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = fake_cluster(run(with_copies(), SetCopies("dc2", 0)))
-    control = cluster.figures.control
-    reports = {node: replace(it, is_metadata_voter=True) for node, it in control.reports.items()}
-    cluster.figures = attrs.evolve(cluster.figures, control=attrs.evolve(control, reports=reports))
+    set_metadata_voters(cluster, range(6))
     monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
     assert ran(cluster, capsys, "datacenter", "switchover", "dc1", "--wait")[0] == 0
 
