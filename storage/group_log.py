@@ -5,8 +5,10 @@ applied yet (`waiting`) and the first index of each term. This is enough to comp
 because logs with the same term at an index are equal up to it.
 
 Only nodes that were restored from older copies can use a term twice. To detect that, a log also
-keeps the index and version of each term's first write. Versions come from the clock. It keeps all
-this for some terms before `start`, too. With them, the terms are the log's *history*.
+keeps the index and version of each term's first write. Versions come from the clock.
+
+The log also keeps these data for the newest terms before `start`. Its *history* consists of these
+terms and the later ones.
 
     start                applied          last
       |  in the backlog     |   waiting     |

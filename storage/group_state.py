@@ -53,7 +53,7 @@ class GroupState(msgspec.Struct, frozen=True, array_like=True):
     offset: Index = 0
     first_writes: tuple[FirstWrite, ...] = ()
     trimmed_terms: tuple[tuple[Index, Term], ...] = ()
-    """Where the newest terms up to the first one of `terms` begin; empty if that adds nothing."""
+    """(index, term) where each term begins, up to the first one of `terms`. May be empty."""
 
     def __post_init__(self) -> None:
         _check_slots(self.slots)

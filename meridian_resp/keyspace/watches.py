@@ -8,8 +8,8 @@ When WATCH is called, a key may have expired but not be deleted yet; SWAPDB may 
 key. For the client, the key does not exist, so its later deletion is not a change. Such watches
 are *stale*. As in Redis, they become dirty only when the key is created again.
 
-A replica only hides expired fields, and keeps their records. For a hash that has such fields at
-the time of WATCH, only a later expiry is a change.
+A replica only hides expired fields, and keeps their records. If WATCH has hidden all expired
+fields of a hash, only a later expiry is a change. Otherwise EXEC fails.
 
 Invariant: `watched` of each client matches the table here, and all stale watches are in it.
 

@@ -17,8 +17,8 @@ from tools.ctl.output import Failure, Line, duration, labels, plural, size, tabl
 BAR_WIDTH = 16
 MOVE_HEADINGS = ("PARTITION", "STATE", "FROM", "TO", "KEYS", "TO COPY")
 _HAS_LEFT = (
-    "the change was made, but the asked node has left the cluster and cannot follow it. Do not"
-    " switch a node off yet. Ask another node with --server"
+    "the change was made, but the asked node has left the cluster and cannot show its progress."
+    " Do not switch a node off yet. Ask another node with --server"
 )
 
 

@@ -370,7 +370,7 @@ def require_no_lost_slots(status: Status, unowned_before: int) -> None:
     """Raises `Failure` if an accepted loss has left more slots without an owner."""
     if (count := status.slots_unowned - unowned_before) > 0:
         raise Failure(
-            f"the failover has found no copy of {count} slots, so they are not served. "
+            f"the cluster has found no copy of {count} slots, so they are not served. "
             "meridian-ctl map lists them. CLUSTER ADDSLOTSRANGE starts them without keys"
         )
 
