@@ -28,6 +28,10 @@ def distances(field: Field, target: bytes, records: Sequence[Record]) -> dict[by
         if options.type == "BFLOAT16":
             rows = (rows.astype(numpy.uint32) << 16).view(numpy.float32)
         rows = rows.reshape(len(pairs) + 1, options.dimensions).astype(numpy.float64)
+        if options.metric == "COSINE" and options.type == "FLOAT64":
+            # The norms could overflow or underflow. Scaling by a power of two keeps the angles.
+            _, exponents = numpy.frexp(numpy.abs(rows).max(axis=1, keepdims=True))
+            rows = numpy.ldexp(rows, -exponents)
         wanted, rows = rows[0], rows[1:]
         # Unlike the operator @, einsum starts no threads.
         if options.metric == "L2":

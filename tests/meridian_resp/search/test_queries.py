@@ -307,6 +307,16 @@ def test_distances(kind: str, code: str, metric: str, distance: float) -> None:
     assert (total, float(fields[1])) == (1, pytest.approx(distance + 4 * (metric == "L2")))
 
 
+@pytest.mark.parametrize("length", [5e-324, 1e-100, 1, 1e100, 1e308])
+def test_a_cosine_does_not_depend_on_the_lengths(length: float) -> None:
+    client, options = Searcher(), "TYPE FLOAT64 DIM 2 DISTANCE_METRIC COSINE"
+    client.ask(f"FT.CREATE i ON JSON SCHEMA $ AS v VECTOR FLAT 6 {options}")
+    vectors = "[1e308,0]", "[1e-300,1e-301]", "[1e100,1e100]", "[0,0]", "[-1e-100,0]"
+    client.ask(*[f"JSON.SET {key} $ {text}" for key, text in zip("edcba", vectors, strict=True)])
+    target = struct.pack("<2d", length, 0)
+    assert client.keys("*=>[KNN 5 @v $v]", "PARAMS", 2, "v", target) == "e d c b a"
+
+
 @pytest.mark.parametrize(
     ("stages", "rows"),
     [
