@@ -8,8 +8,10 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -187,6 +189,23 @@ def test_a_snapshot_of_redis(
     assert "refused AUTH: WRONGPASS" in capsys.readouterr().err
     assert ctl(single, "import", url) == 0
     assert contents(single) == contents(old)
+
+
+@pytest.mark.parametrize("value_bytes", [1, 100_000])
+def test_a_full_temporary_directory_is_named(
+    old: redis.Redis,
+    single: redis.Redis,
+    value_bytes: int,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    old.set("key", random.Random(1).randbytes(value_bytes))
+    monkeypatch.setattr(tempfile, "TemporaryFile", partial(open, "/dev/full", "w+b"))
+    assert ctl(single, "import", url_of(old)) == 1
+    assert (
+        f"cannot store the snapshot in {tempfile.gettempdir()}: No space left on device."
+        " Make room, or set TMPDIR to another directory. Nothing was imported"
+    ) in capsys.readouterr().err
 
 
 @contextmanager

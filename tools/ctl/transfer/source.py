@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from meridian_resp.transfer.psync import LinkError, Location, Source
-from tools.connection import Address, Connection, ConnectionLost, ErrorReply
+from tools.connection import Address, Connection, ConnectionLost, ErrorReply, reason
 from tools.ctl.output import Failure, Line, size
 from tools.ctl.transfer.server import Ticker
 
@@ -44,14 +45,22 @@ def connect_source(location: Location) -> Source:
 
 
 def download(source: Source, file: BinaryIO, ticker: Ticker) -> Iterator[Line]:
-    """Asks for a snapshot, and writes it to a file. Raises LinkError."""
+    """Asks for a snapshot, and writes it to a temporary file. Raises LinkError or Failure."""
     source.request()
-    for piece in source.snapshot():
-        file.write(piece)
-        if ticker.is_due():
-            data = {"event": "progress", "phase": "download"}
-            text = f"receiving the snapshot: {size(file.tell())}"
-            yield Line(text, {**data, "bytes": file.tell()}, is_progress=True)
+    try:
+        # After a failed write to the buffer of `file`, closing it would raise a second error.
+        with open(file.fileno(), "wb", closefd=False) as writer:
+            for piece in source.snapshot():
+                writer.write(piece)
+                if ticker.is_due():
+                    data = {"event": "progress", "phase": "download"}
+                    text = f"receiving the snapshot: {size(writer.tell())}"
+                    yield Line(text, {**data, "bytes": writer.tell()}, is_progress=True)
+    except OSError as error:
+        raise Failure(
+            f"cannot store the snapshot in {tempfile.gettempdir()}: {reason(error)}. Make room,"
+            " or set TMPDIR to another directory"
+        ) from error
 
 
 def latest_offset(source: Source) -> int:
