@@ -72,6 +72,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "They describe the process and its connections.",
     ),
     KnownDifference(
+        "info-fields",
+        "INFO",
+        "all its fields",
+        "leaves out those that it does not measure, such as `total_net_repl_input_bytes`, "
+        "`total_net_repl_output_bytes` and `clients_in_timeout_table`",
+        "A constant 0 would look like a measurement. The growth of `master_repl_offset` shows "
+        "the bytes of commands for each replica.",
+    ),
+    KnownDifference(
         "memory",
         "MEMORY USAGE, MEMORY STATS, MEMORY DOCTOR, MEMORY MALLOC-STATS, INFO memory",
         "bytes of jemalloc",

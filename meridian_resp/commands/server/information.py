@@ -155,11 +155,9 @@ def _server(state: InfoState) -> Fields:
 def _clients(state: InfoState) -> Fields:
     return [
         ("connected_clients", state.server.connected_clients),
-        ("cluster_connections", 0),
         ("maxclients", state.settings.maxclients),
         ("blocked_clients", state.server.blocked_clients),
         ("tracking_clients", state.server.tracking_clients),
-        ("clients_in_timeout_table", 0),
         ("meridian_monitor_clients", state.server.monitor_clients),
     ]
 
@@ -263,8 +261,6 @@ def _stats(state: InfoState) -> Fields:
         *_rates(server),
         ("total_net_input_bytes", server.input_bytes),
         ("total_net_output_bytes", server.output_bytes),
-        ("total_net_repl_input_bytes", 0),
-        ("total_net_repl_output_bytes", 0),
         ("rejected_connections", server.connections_rejected),
         ("sync_full", state.stream.full_syncs),
         ("sync_partial_ok", state.stream.partial_syncs),
@@ -283,7 +279,6 @@ def _stats(state: InfoState) -> Fields:
         ("latest_fork_usec", 0),
         ("total_forks", 0),
         ("migrate_cached_sockets", 0),
-        ("slave_expires_tracked_keys", 0),
         ("tracking_total_keys", server.tracking_keys),
         ("tracking_total_items", server.tracking_items),
         ("tracking_total_prefixes", server.tracking_prefixes),

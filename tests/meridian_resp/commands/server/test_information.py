@@ -137,6 +137,16 @@ def test_info_has_the_fields_that_client_libraries_check() -> None:
     assert fields("server", is_supervised=True)["process_supervised"] == "systemd"
 
 
+def test_figures_that_are_not_counted_are_left_out() -> None:
+    """A dashboard would show a constant 0 as a measurement."""
+    assert not fields("clients").keys() & {"cluster_connections", "clients_in_timeout_table"}
+    assert not fields("stats").keys() & {
+        "total_net_repl_input_bytes",
+        "total_net_repl_output_bytes",
+        "slave_expires_tracked_keys",
+    }
+
+
 def test_the_limit_of_memory_is_shown() -> None:
     settings = Settings(maxmemory_bytes=1 << 30, maxmemory_policy=EvictionPolicy.ALLKEYS_LRU)
     memory = fields("memory", settings=settings)
