@@ -6,7 +6,7 @@ Leaders, keys and sizes come from the reports of the members. Call `collect_repo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 #: the decimal point.
 PHI_DIGITS: Final = 6
 _UNFORMED: Final = "this node belongs to no cluster yet, so it serves no keys"
+_CUT_OFF: Final = "If nodes are only cut off, repair the network."
+_RECOVER: Final = "If their disks are lost: meridian-ctl recover --accept-loss NODE [NODE ...]"
 
 
 async def collect_reports(port: ClusterPort) -> None:
@@ -97,7 +99,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         "pinned_partitions": sum(partition.is_pinned for partition in partitions),
         "unserved": overview.unserved(),
         "degraded": overview.degraded(),
-        "troubles": [*_troubles(cluster_map, overview, views), *_log_troubles(port)],
+        "troubles": [*_troubles(port, cluster_map, overview), *_log_troubles(port)],
         "keys": sum(state.keys for state in overview.partitions),
         "size_bytes": sum(state.size_bytes for state in overview.partitions),
         "moves": plain(overview.moves(throttle_mb << 20)),
@@ -123,53 +125,69 @@ def unserved(port: ClusterPort) -> list[str]:
 
 def troubles(port: ClusterPort) -> Iterable[str]:
     """Returns warnings for the operator, judging by membership alone."""
-    cluster_map, views = port.map(), port.members()
+    cluster_map = port.map()
     if cluster_map is None:
         return [why_no_map(port)]
-    return _troubles(cluster_map, Overview(cluster_map, _live(views)), views)
+    return _troubles(port, cluster_map, Overview(cluster_map, _live(port.members())))
 
 
-def _troubles(
-    cluster_map: ClusterMap, overview: Overview, views: Sequence[MemberView]
-) -> Iterable[str]:
+def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) -> Iterable[str]:
     yield from overview.unserved()
+    if lost_majority := _lost_majority(port):
+        yield lost_majority
     yield from overview.degraded()
     yield from overview.disk_troubles()
-    status = {view.node: view.status for view in views}
+    status = {view.node: view.status for view in port.members()}
+    live = _live(port.members())
+    # A partition without a majority cannot move, so its nodes cannot be decommissioned.
+    stuck = {
+        node
+        for state in overview.partitions
+        if state.leader is None and 2 * len(live.intersection(state.voters)) <= len(state.voters)
+        for node in state.voters
+    }
     for node, member in cluster_map.members.items():
-        found = status.get(node)
-        if found is not None and found.is_live:
+        if node in live:
             continue
         held = len(cluster_map.partitions_with(node))
         if held or member.state is MemberState.ACTIVE:
-            word = "was stopped" if found is MemberStatus.LEFT else "is dead"
-            yield (
-                f"node {member.label} {word}, with copies of {held} partitions. Start it, or "
-                f"remove it: meridian-ctl decommission {node[:8]}"
-            )
+            word = "was stopped" if status.get(node) is MemberStatus.LEFT else "is dead"
+            if lost_majority:
+                advice = ""
+            elif node in stuck:
+                advice = f". Start it. {_CUT_OFF} {_RECOVER}"
+            else:
+                advice = f". Start it, or remove it: meridian-ctl decommission {node[:8]}"
+            yield f"node {member.label} {word}, with copies of {held} partitions{advice}"
 
 
 def _names(cluster_map: ClusterMap) -> JsonObject:
     return {node: member.name for node, member in cluster_map.members.items()}
 
 
-def _log_troubles(port: ClusterPort) -> Iterable[str]:
-    """Yields why the map cannot be changed, as far as this node knows."""
-    status = port.metadata()
-    voters = status.voters
+def _lost_majority(port: ClusterPort) -> str:
+    """Returns a warning if the metadata log has too few live voters, as far as this node knows."""
+    voters = port.metadata().voters
     dead = {view.node for view in port.members() if not view.status.is_live}
     cluster_map = port.map()
     if cluster_map is not None and port.own_id in voters:  # other nodes may list former voters
         dead.update(cluster_map.removed, cluster_map.members.keys() - _live(port.members()))
     lost = sorted(dead.intersection(voters))
-    if voters and 2 * len(lost) >= len(voters):
-        yield (
-            f"{len(lost)} of the {len(voters)} voters of the metadata log are dead "
-            f"({', '.join(lost)}): the map can't be changed until one is back. If their disks are "
-            "lost: meridian-ctl recover --accept-loss NODE [NODE ...]"
-        )
-    elif status.leader is None and status.term and status.role != "learner":
-        # A map follower has no term. A former voter stays a learner that no leader contacts.
+    if not voters or 2 * len(lost) < len(voters):
+        return ""
+    return (
+        f"{len(lost)} of the {len(voters)} voters of the metadata log are dead "
+        f"({', '.join(lost)}): the map can't be changed until a majority is back. Start them. "
+        f"{_CUT_OFF} {_RECOVER}"
+    )
+
+
+def _log_troubles(port: ClusterPort) -> Iterable[str]:
+    """Yields a warning if the metadata log has enough live voters, but no leader."""
+    status = port.metadata()
+    # A map follower has no term. A former voter stays a learner that no leader contacts.
+    is_leaderless = status.leader is None and status.term and status.role != "learner"
+    if is_leaderless and not _lost_majority(port):
         yield (
             "this node knows no leader of the metadata log, so it can't change the map. If this "
             "lasts, check the disks of the voters and the connections between them"

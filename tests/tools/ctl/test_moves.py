@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from cluster.identity import NodeId
 from cluster.metadata import commands as c
+from cluster.metadata.metadata_log import MetadataStatus
 from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
 from cluster.requests import Done, Request
@@ -197,3 +199,24 @@ def test_waiting_begins_when_the_asked_node_has_the_change(
     monkeypatch.setattr(changes, "Pace", lambda: Pace(sleep=catch_up, stuck_s=5))
     assert ran(cluster, capsys, *command.split(), "--wait")[0] == 0
     assert cluster.map() is after
+
+
+def with_metadata_voters(cluster: FakeCluster, *voters: NodeId) -> FakeCluster:
+    cluster.metadata_status = MetadataStatus(role="follower", voters=voters)
+    return cluster
+
+
+def test_status_advises_to_decommission_only_if_the_map_can_change(capsys: Capture) -> None:
+    _, lines, _ = ran(with_metadata_voters(fake_cluster(JOINED, D), A, B, D), capsys, "status")
+    assert lines[0].endswith(f"meridian-ctl decommission {D[:8]}")
+    _, lines, _ = ran(with_metadata_voters(fake_cluster(JOINED, B, D), A, B, D), capsys, "status")
+    advice = [line for line in lines if "meridian-ctl" in line]
+    assert len(advice) == 1 and "recover --accept-loss" in advice[0] and "cut off" in advice[0]
+    assert lines.index(advice[0]) < min(n for n, it in enumerate(lines) if "is dead" in it)
+
+
+def test_status_does_not_advise_to_move_a_partition_without_a_majority(capsys: Capture) -> None:
+    _, lines, _ = ran(with_metadata_voters(fake_cluster(JOINED, B, C, D), A), capsys, "status")
+    advice = {line.split()[2]: line for line in lines if "is dead" in line}
+    assert "recover --accept-loss" in advice["db1"] and "decommission" not in advice["db1"]
+    assert "decommission" in advice["db3"]

@@ -70,7 +70,7 @@ def test_voters_that_were_not_seen_since_the_start_count_as_dead() -> None:
     runner.fake.cluster = cluster = fake_cluster(first_map(3))
     cluster.metadata_status = MetadataStatus(role="candidate", voters=tuple(first_map(3).members))
     del cluster.views[1:]
-    assert "recover --accept-loss" in answered(runner, "CLUSTER-STATUS")["troubles"][-1]
+    assert "recover --accept-loss" in answered(runner, "CLUSTER-STATUS")["troubles"][0]
 
 
 def test_help_names_every_subcommand() -> None:
