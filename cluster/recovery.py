@@ -68,6 +68,10 @@ _SEARCH_S = 5.0
 _SEARCHED_MAX = 16
 _REMOVED_ALREADY = Done("these nodes have been removed already")
 _RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containing keys"
+_MAY_BE_CUT_OFF = (
+    "Make sure that these nodes are stopped. If they are only cut off, they may still accept "
+    "writes, which are then lost. In that case, repair the network instead."
+)
 
 
 @define(eq=False)
@@ -517,6 +521,7 @@ def _describe(
             "Most voters of the metadata log are lost. A new cluster continues with the "
             "remaining members and their keys."
         )
+    lines.append(_MAY_BE_CUT_OFF)
     lines.append("A removed node cannot return, even if its disk is recovered.")
     return "\n".join(lines)
 

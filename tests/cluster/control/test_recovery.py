@@ -131,6 +131,7 @@ def test_the_loss_is_described_in_advance() -> None:
     assert f"{node} at 10.0.0.4:7400 will be removed" in text
     assert "no key is lost" in text
     assert "new cluster" not in text
+    assert "only cut off" in text
 
 
 def test_without_a_majority_all_remaining_members_must_answer() -> None:
