@@ -51,6 +51,11 @@ class Status(msgspec.Struct, kw_only=True):
     names: dict[str, str] = {}
     settings: dict[str, str] = {}
 
+    @property
+    def is_served(self) -> bool:
+        """Whether all partitions are served. Slots without an owner do not count."""
+        return len(self.unserved) <= bool(self.slots_unowned)
+
 
 class Node(msgspec.Struct, kw_only=True):
     """An element of MERIDIAN NODES. A node that is not in the map leads no partitions."""

@@ -1,6 +1,8 @@
 """Shows moves of partitions, and waits for them.
 
 Waiting ends with an error if nothing progresses for a long time. The moves stay committed.
+A node that is cut off has an old map and sees no hand-overs. So the moves count as finished only
+when all partitions have a leader.
 """
 
 from __future__ import annotations
@@ -96,13 +98,16 @@ def watch_moves(cluster: Cluster, pace: Pace, *, is_endless: bool = False) -> It
     bar = _Bar(pace)
     while True:
         status = cluster.status() if is_endless else member_status(cluster, pace)
-        yield from bar.update(status)
         if is_endless:
+            yield from bar.update(status)
             pace.sleep(pace.interval_s)
-        elif status.moves.items:
-            bar.pause(status)
-        else:
-            return
+            continue
+        if status.moves.items or status.is_served:
+            yield from bar.update(status)
+            if not status.moves.items:
+                return
+        yield from bar.explain(status)
+        bar.pause(status)
 
 
 def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
@@ -112,7 +117,7 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
         status = member_status(cluster, pace)
         if status.moves.items:
             yield from bar.update(status)
-        elif _is_idle(plan := _automatic_plan(cluster)):
+        elif _is_idle(plan := _automatic_plan(cluster)) and status.is_served:
             for note in plan.notes:
                 yield Line(f"note: {note}", {"event": "note", "text": note})
             yield Line("no more partitions to move", {"epoch": plan.epoch, "is_settled": True})

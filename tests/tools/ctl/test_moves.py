@@ -132,7 +132,7 @@ def test_a_removed_node_does_not_report_the_end_of_the_moves(capsys: Capture) ->
 
 def test_waiting_goes_on_while_the_node_starts_again_after_a_recovery() -> None:
     cluster = fake_cluster()
-    cluster.is_starting = True
+    cluster.is_starting, cluster.figures = True, statistics_of(first_map(1))
     pace = Pace(sleep=lambda _: cluster.set_map(first_map(1)))
     with cluster_server(cluster) as server, Connection(server.address) as connection:
         *_, line = wait_settled(Cluster(connection), pace)
@@ -220,3 +220,22 @@ def test_status_does_not_advise_to_move_a_partition_without_a_majority(capsys: C
     advice = {line.split()[2]: line for line in lines if "is dead" in line}
     assert "recover --accept-loss" in advice["db1"] and "decommission" not in advice["db1"]
     assert "decommission" in advice["db3"]
+
+
+@pytest.mark.parametrize("is_healed", [True, False])
+@pytest.mark.parametrize("command", [f"weight {B} 2", "commit 1"])
+def test_a_node_that_is_cut_off_does_not_report_the_end_of_the_moves(
+    capsys: Capture, monkeypatch: pytest.MonkeyPatch, command: str, is_healed: bool
+) -> None:
+    cluster, slept = fake_cluster(current := first_map(3), B, C), list[float]()
+
+    def sleep(seconds: float) -> None:
+        slept.append(seconds)
+        if is_healed and len(slept) == 3:
+            cluster.figures = statistics_of(current)
+
+    pace = Pace(interval_s=6, stuck_s=30, sleep=sleep, clock=lambda: sum(slept))
+    monkeypatch.setattr(changes, "Pace", lambda: pace)
+    code, lines, _ = ran(cluster, capsys, *command.split(), "--wait")
+    assert code == (0 if is_healed else 1)
+    assert sum("have no leader" in line for line in lines) == 1

@@ -123,9 +123,7 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
 
 def _is_at_home(status: Status) -> bool:
     is_moving = any(move.state != "queued" for move in status.moves.items)
-    # Waiting does not help slots without an owner, which are one of the reasons.
-    is_served = len(status.unserved) <= bool(status.slots_unowned)
-    return is_served and not is_moving
+    return status.is_served and not is_moving
 
 
 def _wait_until(
