@@ -70,6 +70,11 @@ def datacenter_lines(status: Status) -> Iterator[str]:
         yield f"datacenter {it.name}: {it.in_sync} of {it.copies} copies in sync{lag}"
 
 
+def troubles_line(status: Status) -> Line:
+    lines = [f"! {trouble}" for trouble in status.troubles]
+    return Line("\n".join(lines), {"troubles": status.troubles})
+
+
 def wait_applied(cluster: Cluster, outcome: Document, pace: Pace) -> None:
     """Waits until the server's own map has a change, or until the server has no map.
 
@@ -252,8 +257,7 @@ class _Bar:
         is_slow = self._pace.clock() - self._progressed_at > self._pace.slow_s
         if is_slow and status.troubles and not self._is_explained:
             self._is_explained, self._text = True, ""
-            lines = [f"! {trouble}" for trouble in status.troubles]
-            yield Line("\n".join(lines), {"troubles": status.troubles})
+            yield troubles_line(status)
 
     def pause(self, status: Status, *remarks: str) -> None:
         if self._pace.clock() - self._progressed_at > self._pace.stuck_s:

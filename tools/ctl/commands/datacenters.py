@@ -15,7 +15,14 @@ from tools.ctl.commands.changes import (
     require_no_lost_slots,
 )
 from tools.ctl.output import Failure, Line
-from tools.ctl.progress import Pace, datacenter_lines, member_status, wait_applied, wait_settled
+from tools.ctl.progress import (
+    Pace,
+    datacenter_lines,
+    member_status,
+    troubles_line,
+    wait_applied,
+    wait_settled,
+)
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -134,17 +141,20 @@ def _wait_until(
     Raises:
         Failure: nothing has progressed for a long time.
     """
-    pace, last, changed_at = Pace(), None, 0.0
+    pace, last, changed_at, is_explained = Pace(), None, 0.0, False
     while not is_done(status := member_status(cluster, pace)):
         progress = len(status.moves.items), [it.in_sync for it in status.datacenters]
         if progress != last:
-            last, changed_at = progress, pace.clock()
+            last, changed_at, is_explained = progress, pace.clock(), False
             yield Line("; ".join(datacenter_lines(status)), {}, is_progress=True)
         elif pace.clock() - changed_at > pace.stuck_s:
             reasons = "; ".join(status.troubles) or "see meridian-ctl status"
             raise Failure(
                 f"the change was made, but has not progressed for {pace.stuck_s:g} s: {reasons}"
             )
+        elif pace.clock() - changed_at > pace.slow_s and status.troubles and not is_explained:
+            is_explained = True
+            yield troubles_line(status)
         pace.sleep(pace.interval_s)
     return status
 

@@ -118,3 +118,14 @@ def test_waiting_for_more_copies_than_nodes_fails(
     code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", str(count), "--wait")
     assert code == expected
     assert ("dc2 has only 384 of 512 copies" in complaint) == bool(expected)
+
+
+def test_a_switchover_shows_once_why_it_waits(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = fake_cluster(run(with_copies(), SetHome("dc2")), *map(node_id, (1, 2)))
+    slept: list[float] = []
+    pace = Pace(interval_s=6, stuck_s=30, sleep=slept.append, clock=lambda: sum(slept))
+    monkeypatch.setattr(datacenters, "Pace", lambda: pace)
+    code, lines, _ = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
+    assert code == 1 and sum("have no leader" in line for line in lines) == 1
