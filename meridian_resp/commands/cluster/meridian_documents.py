@@ -201,6 +201,10 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
     views = {view.node: view for view in port.members()}
     readings, reports = port.phi(), port.statistics().control.reports
     loads = None if cluster_map is None else Loads(cluster_map, overview_of(port, cluster_map))
+    # For nodes that did not report. Only a voter has a current list.
+    listed = port.metadata().voters
+    voters = set(listed if port.own_id in listed else ()) - reports.keys()
+    voters.update(node for node, report in reports.items() if report.is_metadata_voter)
     documents: list[JsonValue] = []
     for node in sorted({*views, *members}):
         view, member = views.get(node), members.get(node)
@@ -214,7 +218,7 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
             **_properties(view, member),
             "is_member": member is not None,
             "commands_per_s": reports[node].commands_per_s if node in reports else None,
-            "is_metadata_voter": node in reports and reports[node].is_metadata_voter,
+            "is_metadata_voter": node in voters,
             "copies": reports[node].copies if node in reports else None,
         }
         if member is not None and loads is not None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata.commands import AcceptLoss, SetCopies, SetHome
 from cluster.metadata.initial_map import initial_map
+from cluster.metadata.metadata_log import MetadataStatus
 from cluster.metadata.values import ClusterMap
 from cluster.placement.planning import make_cluster_plan
 from cluster.reports import CopiesReport, RemoteReport
@@ -129,3 +130,17 @@ def test_a_switchover_shows_once_why_it_waits(
     monkeypatch.setattr(datacenters, "Pace", lambda: pace)
     code, lines, _ = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
     assert code == 1 and sum("have no leader" in line for line in lines) == 1
+
+
+@pytest.mark.parametrize(("voters", "expected"), [(range(6), 1), (range(3), 0)])
+def test_a_switchover_waits_for_voters_that_are_cut_off(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    voters: range,
+    expected: int,
+) -> None:
+    cluster = fake_cluster(finish_moves(with_copies()), *map(node_id, range(3, 6)))
+    set_metadata_voters(cluster, voters)
+    cluster.metadata_status = MetadataStatus(role="follower", voters=tuple(map(node_id, voters)))
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
+    assert ran(cluster, capsys, "datacenter", "switchover", "dc1", "--wait")[0] == expected
