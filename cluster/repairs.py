@@ -32,7 +32,6 @@ from cluster.replication.messages import (
 )
 from cluster.replication.sender import apply_commits
 from cluster.replication.state import NodeState
-from cluster.safety_copies import ContradictedCopies
 from cluster.slots import SlotSet
 from storage.errors import CorruptionError, StorageError
 from storage.snapshots import FrozenCopy, Snapshots
@@ -70,14 +69,12 @@ class Repairs:
         self,
         state: NodeState,
         snapshots: Snapshots,
-        contradicted: ContradictedCopies,
         request_tick: Callable[[], None],
         interval_s: Callable[[], float],
     ) -> None:
         self.compared = 0
         self._state = state
         self._snapshots = snapshots
-        self._contradicted = contradicted
         self._request_tick = request_tick
         self._interval_s = interval_s
         self._questions: dict[int, _Question] = {}
@@ -116,7 +113,7 @@ class Repairs:
 
     def _mark_different(self, group: Group) -> None:
         if not group.is_damaged:
-            self._contradicted.note_difference(group.log)
+            self._state.differing.add(group.log)
             why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
             self._mark(group, why)
 

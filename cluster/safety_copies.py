@@ -90,16 +90,10 @@ class ContradictedCopies:
         self._saved: dict[int, tuple[int, int]] = {}
         self._reported: dict[int, tuple[int, int]] = {}
         self._newest: _SafetyCopy | None = None
-        #: The logs of the copies that were found to differ since the last `save`.
-        self._differing: set[GroupLog] = set()
         self._failure = ("", "")
         self._retry_at = float("-inf")
         #: The N of `safety-copy-N` while that copy fails. The operator may put a link there.
         self._directory_number: int | None = None
-
-    def note_difference(self, log: GroupLog) -> None:
-        """Makes `save` cover a copy whose records are readable but differ from the majority."""
-        self._differing.add(log)
 
     def save(self) -> None:
         """Must be called before a snapshot is installed. Blocks while it makes a copy.
@@ -112,7 +106,7 @@ class ContradictedCopies:
         state = self._state
         held = {n: log for n, log in state.store.logs.items() if n in state.held_drops}
         contradicted = [*held, *[n for n, group in state.copies.items() if group.is_contradicted]]
-        if not (contradicted or self._differing):
+        if not (contradicted or state.differing):
             return
         logs = held | {number: group.log for number, group in state.copies.items()}
         ends = {number: (log.last_term, log.last) for number, log in logs.items()}
@@ -128,7 +122,7 @@ class ContradictedCopies:
             self._newest = _SafetyCopy(
                 files, frozenset(logs.values()), frozenset(state.links.values())
             )
-        self._differing.clear()
+        state.differing.clear()
 
     def release_drops(self) -> None:
         """Makes the safety copy that `held_drops` waits for, then clears that set. Blocks."""
@@ -150,12 +144,12 @@ class ContradictedCopies:
         copy can grow to the size of the store, so one is reused. It has all writes that a peer has
         lost unless that peer has connected since: a restore needs a restart.
         """
-        if not self._differing:
+        if not self._state.differing:
             return False
         newest = self._newest
         return (
             newest is None
-            or not newest.logs.issuperset(self._differing)
+            or not newest.logs.issuperset(self._state.differing)
             or not newest.links.issuperset(self._state.links.values())
             or not newest.files.exists(CURRENT)
         )

@@ -134,9 +134,7 @@ class Transfers:
         self.receiving: dict[int, Transfer] = {}
         self.sent_bytes = self.received_bytes = self.installed = self.repaired = 0
         self._contradicted = ContradictedCopies(state, engine)
-        self.repairs = Repairs(
-            state, engine.snapshots, self._contradicted, request_tick, compare_interval_s
-        )
+        self.repairs = Repairs(state, engine.snapshots, request_tick, compare_interval_s)
         self._state = state
         self._engine = engine
         self._snapshots = engine.snapshots

@@ -131,6 +131,8 @@ class NodeState:
     """Groups to remove from the store, each with the number of the save that it waits for."""
     held_drops: set[int] = attrs.field(factory=set)
     """Groups that stay in the store until a safety copy is made (cluster/safety_copies.py)."""
+    differing: set[GroupLog] = attrs.field(factory=set)
+    """The logs of the copies that differ from the majority, until a safety copy has them."""
     needing: dict[Group, None] = attrs.field(factory=dict)
     """Groups that need a snapshot from their leader."""
     installing: dict[int, SlotSet] = attrs.field(factory=dict)
@@ -287,8 +289,12 @@ class NodeState:
             group.is_contradicted = is_contradicted
             self.save(group)
 
+    def needs_safety_copy(self, group: Group) -> bool:
+        # Any damaged copy counts, because it may have been split off one that differs.
+        return group.is_contradicted or (group.is_damaged and bool(self.differing))
+
     def hold_drop(self, number: int) -> None:
-        """Keeps a contradicted log in the store, and asks for its safety copy."""
+        """Keeps a log in the store, and asks for its safety copy."""
         if group := self.groups.get(number):
             group.is_contradicted = False  # `held_drops` has the mark until the copy is made
         self.held_drops.add(number)

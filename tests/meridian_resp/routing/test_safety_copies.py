@@ -418,12 +418,8 @@ async def test_a_partition_that_has_left_the_map_is_kept_until_it_is_saved(
     assert keys_of(servers[3].engine) == set()
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-async def test_a_failover_that_divides_a_copy_waits_until_it_is_saved(
-    restarts: bool, servers: JoinedServers, autojump_clock: Clock
-) -> None:
-    await restore_majority(servers)
-    maps = await start_without_room(servers)
+async def divide_by_failover(servers: JoinedServers, maps: Maps) -> None:
+    """Continues partition 1 on server 3, except for the slot of its key in `KEYS`."""
     whole = replace(maps.newest.partitions[1], configuration=ERA)
     lost = SlotSet.of([slot_of(KEYS[1].encode())])
     kept = replace(whole, number=4, parent=1, slots=whole.slots - lost, voters=(node_id(3),))
@@ -431,6 +427,15 @@ async def test_a_failover_that_divides_a_copy_waits_until_it_is_saved(
     parent = replace(whole, slots=lost, voters=first, placements=(("dc1", first),))
     maps.change(parent, kept, next_partition=5)
     await follow(servers, maps)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_failover_that_divides_a_copy_waits_until_it_is_saved(
+    restarts: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await restore_majority(servers)
+    maps = await start_without_room(servers)
+    await divide_by_failover(servers, maps)
     if restarts:
         servers.kill(3)
         await start_without_room(servers)
@@ -551,3 +556,50 @@ async def test_a_copy_that_differs_is_not_replaced_until_it_is_saved(
         await trio.sleep(20)
         assert KEYS[3] not in keys_of(servers[3].engine)
         assert len(files.subdirectories) == 1
+
+
+async def differ_without_room(servers: JoinedServers, autojump_clock: Clock) -> Maps:
+    """Lets a comparison find that partition 1 differs on server 3, whose safety copies fail."""
+    await add_unshared_keys(autojump_clock, servers, 3)
+    servers[3].files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "mkdir")
+    assert await compare(servers, 1) == {"equal": 2, "wrong": 1}
+    return Maps.starting_with(servers.map)
+
+
+async def check_difference_saved(servers: JoinedServers, autojump_clock: Clock) -> None:
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    assert KEYS[1] in keys_of(servers[3].engine)
+    servers[3].files.on_call = None
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    assert 1 not in servers[3].engine.groups.logs
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == {*LATER, *KEYS.values()}
+
+
+@pytest.mark.parametrize("splits", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_copy_that_differs_and_moves_away_is_kept_until_it_is_saved(
+    splits: bool, restarts: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await differ_without_room(servers, autojump_clock)
+    if splits:
+        maps.split(1)
+        await follow(servers, maps)
+    for number in maps.newest.partitions.keys() - {2, 3}:
+        maps.move(number, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    await follow(servers, maps)
+    if restarts:
+        servers.kill(3)
+        await start_without_room(servers)
+    assert servers[3].serving.replicas.core.groups.keys() == {2, 3}
+    await check_difference_saved(servers, autojump_clock)
+
+
+async def test_a_failover_that_divides_a_copy_that_differs_waits_until_it_is_saved(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await differ_without_room(servers, autojump_clock)
+    await divide_by_failover(servers, maps)
+    await check_difference_saved(servers, autojump_clock)
