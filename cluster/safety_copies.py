@@ -90,10 +90,15 @@ class ContradictedCopies:
         self._saved: dict[int, tuple[int, int]] = {}
         self._reported: dict[int, tuple[int, int]] = {}
         self._newest: _SafetyCopy | None = None
-        self._failure = ("", "")
+        self._failure: tuple[str, str] | None = None
         self._retry_at = float("-inf")
         #: The N of `safety-copy-N` while that copy fails. The operator may put a link there.
         self._directory_number: int | None = None
+
+    @property
+    def failure(self) -> SafetyCopyError | None:
+        """The error of the last attempt, if it has failed."""
+        return SafetyCopyError(*self._failure) if self._failure else None
 
     def save(self) -> None:
         """Must be called before a snapshot is installed. Blocks while it makes a copy.
@@ -155,7 +160,7 @@ class ContradictedCopies:
         )
 
     def _save_unless_failing(self) -> FileSystem:
-        if self._state.now < self._retry_at:
+        if self._failure and self._state.now < self._retry_at:
             raise SafetyCopyError(*self._failure)
         if self._directory_number is None:
             self._directory_number = self._engine.appended_offset
@@ -165,7 +170,7 @@ class ContradictedCopies:
             self._failure = failure.directory, failure.reason
             self._retry_at = self._state.now + _RETRY_S
             raise
-        self._directory_number = None
+        self._directory_number = self._failure = None
         return files
 
 

@@ -157,7 +157,9 @@ class Transfers:
 
     @property
     def trouble(self) -> str | None:
-        """A `DiskReport.trouble` if a snapshot that this node still needs could not be stored."""
+        """A `DiskReport.trouble` if a needed snapshot or safety copy could not be stored."""
+        if (held := self._state.held_drops) and (failure := self._contradicted.failure):
+            return f"{FAILED_COPY} {min(held)} and will retry: {failure}"
         return next(iter(self._troubles.values()), None)
 
     async def run(self) -> None:

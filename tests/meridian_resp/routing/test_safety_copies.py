@@ -597,6 +597,22 @@ async def test_a_copy_that_differs_and_moves_away_is_kept_until_it_is_saved(
     await check_difference_saved(servers, autojump_clock)
 
 
+async def test_a_node_reports_why_it_keeps_a_partition_that_has_moved_away(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await differ_without_room(servers, autojump_clock)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    await follow(servers, maps)
+    await trio.sleep(20)
+    transfers = servers[3].serving.replicas.transfers
+    trouble = transfers.trouble or ""
+    assert trouble.startswith("has failed to copy partition 1 ")
+    assert "safety-copy-" in trouble and "No space left" in trouble
+    await check_difference_saved(servers, autojump_clock)
+    assert transfers.trouble is None
+
+
 async def test_a_failover_that_divides_a_copy_that_differs_waits_until_it_is_saved(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
