@@ -113,7 +113,7 @@ class Repairs:
 
     def _mark_different(self, group: Group) -> None:
         if not group.is_damaged:
-            self._state.differing.add(group.log)
+            self._state.set_different(group, True)
             why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
             self._mark(group, why)
 

@@ -29,6 +29,7 @@ from storage.filenames import CURRENT
 
 if TYPE_CHECKING:
     from cluster.metadata.values import ClusterMap
+    from cluster.replication.group import Group
     from cluster.replication.link import Link
     from cluster.replication.state import NodeState
     from storage.engine import Engine
@@ -111,23 +112,23 @@ class ContradictedCopies:
         state = self._state
         held = {n: log for n, log in state.store.logs.items() if n in state.held_drops}
         contradicted = [*held, *[n for n, group in state.copies.items() if group.is_contradicted]]
-        if not (contradicted or state.differing):
+        different = [group for group in state.copies.values() if group.is_different]
+        if not (contradicted or different):
             return
         logs = held | {number: group.log for number, group in state.copies.items()}
         ends = {number: (log.last_term, log.last) for number, log in logs.items()}
         if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
             self._reported |= {number: ends[number] for number in new}
             logger.error(_CONTRADICTED, SlotSet.union(SlotSet(logs[n].slots) for n in new))
-        if (
-            any(self._saved.get(n) != ends[n] for n in contradicted)
-            or self._has_unsaved_differences()
-        ):
+        is_unsaved = any(self._saved.get(n) != ends[n] for n in contradicted)
+        if is_unsaved or self._has_unsaved_differences(different):
             files = self._save_unless_failing()
             self._saved = ends
             self._newest = _SafetyCopy(
                 files, frozenset(logs.values()), frozenset(state.links.values())
             )
-        state.differing.clear()
+        for group in different:
+            state.set_different(group, False)
 
     def release_drops(self) -> None:
         """Makes the safety copy that `held_drops` waits for, then clears that set. Blocks."""
@@ -142,19 +143,19 @@ class ContradictedCopies:
             state.held_drops.clear()
             state.review()
 
-    def _has_unsaved_differences(self) -> bool:
+    def _has_unsaved_differences(self, different: list[Group]) -> bool:
         """Returns whether the newest safety copy may lack the writes of a copy that differs.
 
         Scheduled comparisons find the partitions of one restore over a whole week, and each safety
         copy can grow to the size of the store, so one is reused. It has all writes that a peer has
         lost unless that peer has connected since: a restore needs a restart.
         """
-        if not self._state.differing:
+        if not different:
             return False
         newest = self._newest
         return (
             newest is None
-            or not newest.logs.issuperset(self._state.differing)
+            or not newest.logs.issuperset(group.log for group in different)
             or not newest.links.issuperset(self._state.links.values())
             or not newest.files.exists(CURRENT)
         )

@@ -99,7 +99,7 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
         log for n, log in store.logs.items() if n not in continued and slots & SlotSet(log.slots)
     ]
     for log in old:
-        if log.group in state.copies and state.needs_safety_copy(state.copies[log.group]):
+        if log.group in state.copies and state.copies[log.group].needs_safety_copy:
             state.hold_drop(log.group)
     if any(log.group in state.held_drops for log in old):
         return
@@ -216,7 +216,7 @@ def drop_copies(state: NodeState, layout: Layout) -> None:
         if not group.has_copy or number in state.installing:
             continue
         if layout.is_given_up(number) or _is_replaceable(state, layout, group):
-            if state.needs_safety_copy(group):
+            if group.needs_safety_copy:
                 state.hold_drop(number)
             detach(state, group)
             state.dropping[number] = state.save_number + 1

@@ -69,6 +69,8 @@ class Group:
     """At the last probe, the leader's log continued the applied entries of this copy."""
     is_contradicted: bool = False
     """A leader's log lacked committed entries of this copy, and no later one had them."""
+    is_different: bool = False
+    """A comparison found other records here than in the majority, and no safety copy has them."""
     snapshot_term: int = 0
     """The term of the leader whose snapshot this process has last installed."""
     matched: Link | None = None
@@ -111,9 +113,14 @@ class Group:
     def __attrs_post_init__(self) -> None:
         self.use_log(self.log, has_copy=False)
 
+    @property
+    def needs_safety_copy(self) -> bool:
+        return self.is_contradicted or self.is_different
+
     def use_log(self, log: GroupLog, *, has_copy: bool) -> None:
         self.is_damaged &= log is self.log
-        self.is_contradicted &= log is self.log or not self.has_copy  # it may be from the journal
+        if self.has_copy and log is not self.log:  # without a copy, the marks are from the journal
+            self.is_contradicted = self.is_different = False
         self.log, self.has_copy = log, has_copy
         self.slots, self.next = SlotSet(log.slots), log.last + 1
         self.configure()

@@ -276,6 +276,8 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     """As in `Layout`. If no record has the map's number, this node has missed a restore."""
     is_contradicted: bool = False
     """As in `Group`. Also set while the group is in `NodeState.held_drops`."""
+    is_different: bool = False
+    """As in `Group`."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.

@@ -192,6 +192,7 @@ def _open_children(state: NodeState, group: Group) -> None:
         link.is_ack_wanted = True
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
+        state.set_different(child, group.is_different)
         if child.leader is not None:
             continue
         if group.first and child.term == child.log.last_term > 0:

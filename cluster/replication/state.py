@@ -131,8 +131,6 @@ class NodeState:
     """Groups to remove from the store, each with the number of the save that it waits for."""
     held_drops: set[int] = attrs.field(factory=set)
     """Groups that stay in the store until a safety copy is made (cluster/safety_copies.py)."""
-    differing: set[GroupLog] = attrs.field(factory=set)
-    """The logs of the copies that differ from the majority, until a safety copy has them."""
     needing: dict[Group, None] = attrs.field(factory=dict)
     """Groups that need a snapshot from their leader."""
     installing: dict[int, SlotSet] = attrs.field(factory=dict)
@@ -176,7 +174,9 @@ class NodeState:
         if record is not None and record.cluster == layout.cluster:
             group.term, group.vote, group.floor = record.term, record.vote, record.floor
             group.is_recovering = record.boot not in (CLEAN, self.boot)
-            group.is_contradicted = record.is_contradicted and number in self.store.logs
+            if number in self.store.logs:
+                group.is_contradicted = record.is_contradicted
+                group.is_different = record.is_different
         # `set_backs` counts how often this node was restored from an older data directory. Check
         # it even without a record: that directory may be from before the node joined the group.
         group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)
@@ -210,7 +210,8 @@ class NodeState:
                 continue  # see `create_copies`
             group = self.find(number)
             if group is None:
-                if number in self.records and self.records[number].is_contradicted:
+                record = self.records.get(number)
+                if record is not None and (record.is_contradicted or record.is_different):
                     self.hold_drop(number)
                 self.dropping[number] = 0
             elif group.is_contradicted and group.floor >= (log.last_term, log.last):
@@ -282,6 +283,7 @@ class NodeState:
             self.layout.set_backs,
             self.layout.restores,
             group.is_contradicted or group.number in self.held_drops,
+            group.is_different,
         )
 
     def set_contradicted(self, group: Group, is_contradicted: bool) -> None:
@@ -289,9 +291,10 @@ class NodeState:
             group.is_contradicted = is_contradicted
             self.save(group)
 
-    def needs_safety_copy(self, group: Group) -> bool:
-        # Any damaged copy counts, because it may have been split off one that differs.
-        return group.is_contradicted or (group.is_damaged and bool(self.differing))
+    def set_different(self, group: Group, is_different: bool) -> None:
+        if is_different != group.is_different:
+            group.is_different = is_different
+            self.save(group)
 
     def hold_drop(self, number: int) -> None:
         """Keeps a log in the store, and asks for its safety copy."""

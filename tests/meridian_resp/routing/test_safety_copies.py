@@ -578,23 +578,50 @@ async def check_difference_saved(servers: JoinedServers, autojump_clock: Clock) 
 
 
 @pytest.mark.parametrize("splits", [False, True])
-@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("restart", ["never", "before", "during", "after"])
 async def test_a_copy_that_differs_and_moves_away_is_kept_until_it_is_saved(
-    splits: bool, restarts: bool, servers: JoinedServers, autojump_clock: Clock
+    splits: bool, restart: str, servers: JoinedServers, autojump_clock: Clock
 ) -> None:
     maps = await differ_without_room(servers, autojump_clock)
     if splits:
         maps.split(1)
         await follow(servers, maps)
+    if restart in ("before", "during"):
+        servers.kill(3)
+    if restart == "before":
+        await start_without_room(servers)
     for number in maps.newest.partitions.keys() - {2, 3}:
         maps.move(number, map(node_id, (1, 2, 4)))
     await follow(servers, maps)
     await follow(servers, maps)
-    if restarts:
+    if restart == "after":
         servers.kill(3)
+    if restart in ("during", "after"):
         await start_without_room(servers)
     assert servers[3].serving.replicas.core.groups.keys() == {2, 3}
     await check_difference_saved(servers, autojump_clock)
+
+
+async def test_a_difference_is_saved_before_a_snapshot_after_a_restart(
+    autojump_clock: Clock,
+) -> None:
+    """The operator stops the node to make room, and it lags too far when it returns."""
+    async with joined(replication_backlog_mb=0) as servers:
+        await differ_without_room(servers, autojump_clock)
+        await trio.sleep(1)
+        servers.kill(3)
+        await servers.settle()
+        for key in LATER * 5:
+            await servers.ask(1, f"SET {key} 2")
+        for number in (1, 2):
+            await servers.ask(number, "SAVE")
+        await servers.start(3)
+        await trio.sleep(20)
+        assert KEYS[1] not in keys_of(servers[3].engine)
+        (copy,) = servers[3].files.subdirectories.values()
+        async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+            assert KEYS[1] in keys_of(engine)
+        assert not any(record.is_different for record in servers[3].cluster.saved_groups.values())
 
 
 async def test_a_node_reports_why_it_keeps_a_partition_that_has_moved_away(
