@@ -116,7 +116,11 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
     Raises:
         Failure: they cannot move there.
     """
-    if {it.datacenter for it in nodes if it.is_metadata_voter} == {home}:
+    voters = [it for it in nodes if it.is_metadata_voter]
+    if not any(it.is_self for it in voters):
+        # Only a voter can tell whether a node that has not replied votes.
+        voters += [it for it in nodes if it.is_member and it.copies is None]
+    if {it.datacenter for it in voters} == {home}:
         return True
     if not any(
         it.datacenter == home and it.state == "active" and "rebalancer" in it.roles for it in nodes

@@ -132,7 +132,11 @@ def test_a_switchover_shows_once_why_it_waits(
     assert code == 1 and sum("have no leader" in line for line in lines) == 1
 
 
-@pytest.mark.parametrize(("voters", "expected"), [(range(6), 1), (range(3), 0)])
+@pytest.mark.parametrize(
+    ("voters", "expected"),
+    [(range(6), 1), (range(3), 0), (range(1, 6), 1)],
+    ids=["both", "home", "asked-node-is-no-voter"],
+)
 def test_a_switchover_waits_for_voters_that_are_cut_off(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
