@@ -244,6 +244,8 @@ class PrimaryLink:
 
     def beat(self) -> None:
         """Must be called once a second, between ticks."""
+        if self._link is not None and self._link.source is not None:
+            self._link.source.set_timeout(self._settings.repl_timeout_s)
         keyspace = self._context.keyspace
         count = len(keyspace.state.with_hidden_fields)
         if count > (_HIDDEN_MAX if self._link else 0) and not keyspace.has_changes:

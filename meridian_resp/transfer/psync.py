@@ -78,6 +78,11 @@ class Source:
     def close(self) -> None:
         self._socket.close()
 
+    def set_timeout(self, silence_s: float) -> None:
+        """Does not block. A read that is running in another thread keeps the old timeout."""
+        self.location = attrs.evolve(self.location, silence_s=silence_s)
+        self._socket.settimeout(silence_s)
+
     def interrupt(self) -> None:
         """Makes the calls of other threads fail. Does not block."""
         with suppress(OSError):
@@ -263,14 +268,13 @@ class Backlog:
 
     def _fill(self) -> None:
         source, acknowledged, due_at = self._source, 0, 0.0
-        silence_s = source.location.silence_s
         while not self._is_closing:
             wait_s = max(due_at - time.monotonic(), 0) if self.applied == acknowledged else 0
             if source.wait_readable(wait_s, self._wakeup):
                 self._append(source.receive())
                 if source.wait_readable(0) and source.heard_at_s < due_at:
                     continue
-            now = time.monotonic()
+            now, silence_s = time.monotonic(), source.location.silence_s
             if now > source.heard_at_s + silence_s:
                 raise LinkError(f"{source.name} has sent nothing for {silence_s:.0f} s")
             if self.applied != acknowledged or now >= due_at:

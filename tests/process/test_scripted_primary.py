@@ -244,11 +244,11 @@ def test_a_stream_with_other_bytes_than_commands_needs_a_snapshot(scripted: Scri
 
 
 def test_a_silent_primary_times_out(scripted: Scripted) -> None:
-    # The timeout also applies to the handshake, which a busy machine can delay by a second.
-    scripted.reader.do("CONFIG", "SET", "repl-timeout", 4)
+    scripted.reader.do("CONFIG", "SET", "repl-timeout", 3600)
     scripted.attach()
+    scripted.reader.do("CONFIG", "SET", "repl-timeout", 4)  # also for the open link
+    wait_for(scripted.reader, "meridian_link_error", "has sent nothing for 4 s")
     scripted.reader.do("CONFIG", "SET", "repl-timeout", 60)
-    wait_for(scripted.reader, "meridian_link_error", "has sent nothing")
     assert information(scripted.reader)["slave_priority"] == "100"
 
 
