@@ -15,7 +15,7 @@ logger = logging.getLogger(__name__)
 
 _OPTIONS: Final = (
     "tls-cert-file", "tls-key-file", "tls-key-file-pass", "tls-ca-cert-file", "tls-ca-cert-dir",
-    "tls-auth-clients", "tls-protocols", "tls-ciphers", "tls-port",
+    "tls-auth-clients", "tls-protocols", "tls-ciphers", "tls-port", "tls-replication",
 )  # fmt: skip
 _VERIFY_MODES: Final = {
     ClientCertificates.NO: ssl.CERT_NONE,
@@ -50,10 +50,11 @@ class TlsContextSource:
         return self._context
 
     def _reload(self) -> None:
-        if not self._settings.tls_port:
-            return
         try:
-            self._context = load_context(self._settings)
+            if self._settings.tls_replication:
+                load_replica_context(self._settings)  # or only the next connection would fail
+            if self._settings.tls_port:
+                self._context = load_context(self._settings)
         except OSError as failure:
             logger.warning("The TLS configuration is not changed: %s", failure)
             raise ValueRefusedError(

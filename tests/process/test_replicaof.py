@@ -305,6 +305,21 @@ def test_meridian_replicates_meridian_with_a_user_and_tls(
     assert information(writer, "stats")["sync_full"] == "1"
 
 
+@pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
+def test_config_set_checks_the_tls_files_of_a_replica(servers: Servers, tmp_path: Path) -> None:
+    authority = str(Authority(tmp_path).sign("server").authority)
+    client = servers.client(servers.start(meridian_server))
+
+    def is_refused(*pairs: str) -> bool:
+        return b"Unable to update TLS" in client.do("CONFIG", "SET", *pairs)
+
+    assert is_refused("tls-replication", "yes")
+    assert not is_refused("tls-replication", "yes", "tls-ca-cert-file", authority)
+    assert is_refused("tls-ca-cert-file", str(tmp_path / "missing"))
+    assert is_refused("tls-cert-file", authority, "tls-key-file", authority)
+    assert client.value("CONFIG", "GET", "tls-ca-cert-file")[1] == authority.encode()
+
+
 def test_a_snapshot_may_have_a_string_of_the_greatest_length(servers: Servers) -> None:
     options = "--proto-max-bulk-len", "1mb"
     linked = servers.link(*[servers.start(meridian_server, *options) for _ in range(2)])
