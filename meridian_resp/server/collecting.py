@@ -197,6 +197,7 @@ def _of_command(command: Runnable, default_level: str) -> CommandStatistics:
         name=command.name,
         calls_by_consistency=calls,
         errors=command.errors,
+        errors_by_consistency=dict(command.errors_at_level),
         rejected=command.rejected,
         usec=command.usec,
         duration_buckets=tuple(command.duration_buckets),

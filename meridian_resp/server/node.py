@@ -338,6 +338,8 @@ class Node:
         )
 
     def _take_default_level(self) -> None:
+        for runnable in self.runnables.by_full_name.values():
+            runnable.leave_level(self.conditions.default_level)
         self.conditions.set_default_level(self.settings.consistency_default.value)
 
     def _take_slow_log_length(self) -> None:

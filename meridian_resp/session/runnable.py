@@ -41,9 +41,9 @@ class Runnable:
     """A command or subcommand with its counters."""
 
     __slots__ = (
-        "calls", "calls_at_level", "duration_buckets", "duration_sum_s", "errors", "handler",
-        "is_write", "least", "may_be_slow", "most", "name", "rejected", "spec", "tick_calls",
-        "unfinished", "usec",
+        "calls", "calls_at_level", "duration_buckets", "duration_sum_s", "errors",
+        "errors_at_level", "handler", "is_write", "least", "may_be_slow", "most", "name",
+        "rejected", "spec", "tick_calls", "unfinished", "usec",
     )  # fmt: skip
 
     def __init__(self, spec: Command, unfinished: list[Duration] | None = None) -> None:
@@ -63,13 +63,21 @@ class Runnable:
         """Resets all counters (CONFIG RESETSTAT)."""
         self.tick_calls = 0
         self.calls = 0
-        #: Number of calls by consistency level, if the client has chosen one.
+        #: Number of calls by consistency level, if it was chosen or is a former default.
         self.calls_at_level: dict[str, int] = {}
         self.errors = 0
+        self.errors_at_level: dict[str, int] = {}
         self.rejected = 0
         self.usec = 0.0
         self.duration_sum_s = 0.0
         self.duration_buckets = [0] * (len(DURATION_BOUNDS_S) + 1)
+
+    def leave_level(self, level: str) -> None:
+        """Gives the calls and errors without a level to one that is no longer the default."""
+        counters = (self.calls, self.calls_at_level), (self.errors, self.errors_at_level)
+        for total, by_level in counters:
+            if rest := total - sum(by_level.values()):
+                by_level[level] = by_level.get(level, 0) + rest
 
     def add(self, took_s: float) -> None:
         """Adds one call that was timed individually."""

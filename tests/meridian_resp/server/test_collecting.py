@@ -54,6 +54,17 @@ def test_commands_that_were_called_or_refused() -> None:
     assert "set" not in commands
 
 
+def test_calls_keep_their_level_when_the_default_changes() -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, "INCRBY a 1", "INCRBY a 1", "INCRBY a x")
+    server.ask(client, "CONFIG SET consistency-default ONE")
+    server.ask(client, "INCRBY a 1")
+    [command] = [one for one in server.node.statistics().commands if one.name == "incrby"]
+    assert command.calls_by_consistency == {"QUORUM": 3, "ONE": 1}
+    assert command.errors_by_consistency == {"QUORUM": 1}
+
+
 def test_memory_is_zero_if_it_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def refuse(*arguments: object, **keywords: object) -> object:
