@@ -397,14 +397,15 @@ class LongCommands:
 
     def _error_of(self, failure: Exception) -> bytes:
         """Returns the error reply for an exception of a long command."""
+        count = self._accounting.count_error
         if isinstance(failure, CommandError):
-            return error(failure.text)
+            return error(failure.text) if failure.is_counted else count(failure.text)
         if isinstance(failure, CorruptionError):
             return self._accounting.count_read_failure(failure)
         if isinstance(failure, StorageError):
-            return error(f"ERR {failure}")
+            return count(f"ERR {failure}")
         report_fault(failure, "a long command")
-        return error(f"ERR internal error ({type(failure).__name__})")
+        return count(f"ERR internal error ({type(failure).__name__})")
 
 
 def is_starving(session: Session, spec: CommandSpec, arguments: list[bytes]) -> bool:

@@ -419,6 +419,8 @@ class Reactor:
             self._dispatcher.unblock(session, append_failed(failure))
         for session in self._output.dirty:
             session.replies.fail_tick(refusal)
+            for _ in range(session.replies.ready.count(refusal)):
+                self._dispatcher.accounting.count_error(append_failed(failure))
             if session.queue is not None or session.changed_in_tick == self._context.ticks:
                 # The error may have replaced the reply to MULTI or SELECT, so the client cannot
                 # tell that its transaction is still open, or which database it uses.

@@ -84,7 +84,8 @@ class Rule:
         for number, one in failed.items():
             text = one[1:-2].decode("utf-8", "replace")
             is_plain = is_unanimous or self.is_kill
-            raise CommandError(text if is_plain else f"UNKNOWN {worker_name(number)}: {text}")
+            text = text if is_plain else f"UNKNOWN {worker_name(number)}: {text}"
+            raise CommandError(text, is_counted=is_unanimous and not self.is_kill)
         if self.join is _information:
             doubts = results.is_miscounted, results.is_estimate, results.down, results.late
             return _information(replies, is_exact=not any(doubts))

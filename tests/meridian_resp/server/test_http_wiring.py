@@ -30,6 +30,17 @@ async def get(port: int, path: str) -> tuple[int, bytes]:
     return int(head.split()[1]), body
 
 
+async def test_errors_of_a_failing_disk_are_counted() -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET a 1")
+        server.files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
+        assert (await client.ask("SET a 2", "SET b 2")).count(b"-UNKNOWN") == 2
+        assert server.node.statistics().errors_by_code == {"UNKNOWN": 2}
+        assert (await client.ask("SAVE")).startswith(b"-ERR")
+        assert server.node.statistics().errors_by_code == {"UNKNOWN": 2, "ERR": 1}
+
+
 async def test_pages_show_the_node() -> None:
     """Metrics and status come from its statistics, health from the engine."""
     port = free_port()
