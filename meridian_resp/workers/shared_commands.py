@@ -33,7 +33,11 @@ _SUMS: Final = (
     "connected_clients", "maxclients", "blocked_clients", "tracking_", "used_memory", "maxmemory",
     "used_cpu_", "total_co", "total_net_", "total_error_", "instantaneous_", "rejected_",
     "expired_", "evicted_", "keyspace_", "rdb_changes_", "aof_current_size", "cmdstat_",
-    "errorstat_", "db0", "meridian_read_failures",
+    "errorstat_", "db0", "meridian_read_failures", "expire_cycle_", "lazyfree", "rdb_saves",
+    "sync_", "meridian_background_jobs", "meridian_block_cache_", "meridian_cache_",
+    "meridian_compaction", "meridian_flush", "meridian_memtable_", "meridian_monitor_",
+    "meridian_object_cache_", "meridian_sealed_", "meridian_table", "meridian_ticks",
+    "meridian_wal_",
 )  # fmt: skip
 #: Fields of INFO that show the worst value. `err` sorts before `ok`.
 _WORST: Final[Mapping[str, Callable[[list[str]], str]]] = {

@@ -98,3 +98,19 @@ async def test_a_worker_that_has_left_is_not_missed_while_it_starts(tmp_path: Pa
     await main._run_on_all(workers[1], run)
     with pytest.raises(CommandError, match="worker-2 is not running"):
         RULES["dbsize"].reply(workers[1].results)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "meridian_wal_archive_waiting",
+        "meridian_wal_unsynced_bytes",
+        "meridian_flush_failures",
+        "meridian_compaction_failures",
+        "meridian_table_bytes",
+        "meridian_object_cache_bytes",
+    ],
+)
+def test_info_covers_the_storage_of_all_workers(name: str) -> None:
+    replies = {n: bulk(f"# Persistence\r\n{name}:{n}\r\n".encode()) for n in (1, 2)}
+    assert f"{name}:3\r".encode() in encode(RULES["info"].reply(Results(0, replies)), 2)
