@@ -86,7 +86,7 @@ groups:
           runbook: docs/troubleshooting.md#meridiantabledamaged
 
       - alert: MeridianArchiveFailing
-        expr: meridian_wal_archive_waiting > 0
+        expr: meridian_wal_archive_waiting > 0 or increase(meridian_wal_archive_dropped_total[1h]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

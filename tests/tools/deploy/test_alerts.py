@@ -185,6 +185,25 @@ def test_archive_that_cannot_be_written(server: MonitoredNode) -> None:
     expect([server])
 
 
+def test_segments_that_are_dropped_without_waiting(tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
+    options = ["--wal-archive-dir", str(archive), "--wal-archive-backlog-mb", "0"]
+    with closing(MonitoredNode(tmp_path / "data", *options)) as node:
+        archive.rename(tmp_path / "unmounted")
+        archive.touch()
+
+        def dropped() -> list[str]:
+            return re.findall(r"archive_dropped_total \d+", node.get("/metrics"))
+
+        def lose_segment() -> None:
+            before = dropped()
+            node.call("SET", "key", "value")
+            node.call("SAVE")
+            wait_until(lambda: dropped() != before, 10, "a segment is dropped")
+
+        expect([node], "ArchiveFailing", load=lose_segment)
+
+
 def test_damaged_table(server: MonitoredNode) -> None:
     server.call("SET", "precious", "value")
     server.call("SAVE")
