@@ -80,7 +80,7 @@ class Group:
     next: int = 0
     """Index of the next entry to be accepted or created."""
     is_split_delayed: bool = False
-    """The last attempt to apply a committed split lacked a newer map, or its append failed."""
+    """A committed split waits for a newer map or a safety copy, or its append has failed."""
     is_released: bool = False
     """The leader does not need this copy."""
 

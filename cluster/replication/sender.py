@@ -11,7 +11,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Message, Replicate
-from cluster.replication.remainders import apply_splits, is_map_too_old
+from cluster.replication.remainders import apply_splits, gives_up_slots, is_map_too_old
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
@@ -173,7 +173,9 @@ def apply_commits(state: NodeState) -> None:
 def _apply_changes(state: NodeState, group: Group, index: int) -> bool:
     """Applies entries that may include splits. Returns False if that must be tried again."""
     log = group.log
-    if not is_map_too_old(state, log, index):
+    if group.is_different and gives_up_slots(log, index):
+        state.hold_drop(group.number)
+    elif not is_map_too_old(state, log, index):
         with suppress(StorageError):
             apply_splits(state, log, index)
     if log.slots is not group.slots.ranges:

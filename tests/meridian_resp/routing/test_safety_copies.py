@@ -646,3 +646,33 @@ async def test_a_failover_that_divides_a_copy_that_differs_waits_until_it_is_sav
     maps = await differ_without_room(servers, autojump_clock)
     await divide_by_failover(servers, maps)
     await check_difference_saved(servers, autojump_clock)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("leader", [3, 2], ids=["leader", "follower"])
+async def test_a_copy_that_differs_gives_up_no_slots_until_it_is_saved(
+    leader: int, restarts: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """A failover continues partition 1, but the slot of its key in `KEYS` goes to server 1."""
+    maps = await differ_without_room(servers, autojump_clock)
+    whole = replace(maps.newest.partitions[1], configuration=ERA)
+    lost, first = SlotSet.of([slot_of(KEYS[1].encode())]), (node_id(1),)
+    heir = replace(whole, slots=lost, voters=first, placements=(("dc1", first),))
+    kept = (node_id(leader), node_id(5 - leader))
+    parent = replace(whole, slots=whole.slots - lost, voters=kept[:1], placements=(("dc1", kept),))
+    maps.change(parent, replace(heir, number=4, parent=1), next_partition=5)
+    await follow(servers, maps)
+    if restarts:
+        servers.kill(3)
+        await start_without_room(servers)
+    await trio.sleep(3 * RECLAIM_AFTER_S)
+    servers[3].files.on_call = None
+    await trio.sleep(20)
+    await follow(servers, maps)
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert SlotSet(engine.groups.logs[1].slots) == whole.slots
+        assert KEYS[1] in keys_of(engine)
+    assert SlotSet(servers[3].engine.groups.logs[1].slots) == parent.slots
+    assert maps.newest.partitions[1].voters == kept
+    assert await servers.ask(3, f"CONSISTENCY ALL SET {MANY[0]} 2") == "OK"
