@@ -147,10 +147,8 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
         for node in state.voters
     }
     for node, member in cluster_map.members.items():
-        if node in live:
-            continue
-        held = len(cluster_map.partitions_with(node))
-        if held or member.state is MemberState.ACTIVE:
+        if node not in live and _is_needed(cluster_map, node):
+            held = len(cluster_map.partitions_with(node))
             word = "was stopped" if status.get(node) is MemberStatus.LEFT else "is dead"
             if lost_majority:
                 advice = ""
@@ -159,6 +157,14 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
             else:
                 advice = f". Start it, or remove it: meridian-ctl decommission {node[:8]}"
             yield f"node {member.label} {word}, with copies of {held} partitions{advice}"
+
+
+def _is_needed(cluster_map: ClusterMap, node: NodeId) -> bool:
+    """Returns whether a node is an active member, or still has copies."""
+    member = cluster_map.members.get(node)
+    if member is None:
+        return False
+    return member.state is MemberState.ACTIVE or bool(cluster_map.partitions_with(node))
 
 
 def _names(cluster_map: ClusterMap) -> JsonObject:
@@ -170,8 +176,11 @@ def _lost_majority(port: ClusterPort) -> str:
     voters = port.metadata().voters
     dead = {view.node for view in port.members() if not view.status.is_live}
     cluster_map = port.map()
-    if cluster_map is not None and port.own_id in voters:  # other nodes may list former voters
+    if cluster_map is not None and port.own_id in voters:
         dead.update(cluster_map.removed, cluster_map.members.keys() - _live(port.members()))
+    elif cluster_map is not None:
+        # This node may list former voters, which were drained and then switched off.
+        dead = {node for node in dead.intersection(voters) if _is_needed(cluster_map, node)}
     lost = sorted(dead.intersection(voters))
     if not voters or 2 * len(lost) < len(voters):
         return ""

@@ -12,6 +12,7 @@ from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
 from cluster.requests import Done, Request
 from cluster.slots import SlotSet
+from meridian_resp.commands.cluster.meridian_documents import troubles
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.harness.cluster_statistics import statistics_of
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
@@ -213,6 +214,15 @@ def test_status_advises_to_decommission_only_if_the_map_can_change(capsys: Captu
     advice = [line for line in lines if "meridian-ctl" in line]
     assert len(advice) == 1 and "recover --accept-loss" in advice[0] and "cut off" in advice[0]
     assert lines.index(advice[0]) < min(n for n, it in enumerate(lines) if "is dead" in it)
+
+
+@pytest.mark.parametrize(("voters", "is_lost"), [((B,), False), ((A, B), True)])
+def test_only_a_voter_takes_a_drained_node_for_a_dead_voter(
+    voters: tuple[NodeId, ...], is_lost: bool
+) -> None:
+    """A former voter keeps the list of voters from the time of its removal."""
+    cluster = with_metadata_voters(fake_cluster(finish_moves(committed(DRAINING)), B), *voters)
+    assert bool(list(troubles(cluster))) == is_lost
 
 
 def test_status_does_not_advise_to_move_a_partition_without_a_majority(capsys: Capture) -> None:
