@@ -114,14 +114,22 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
     """Returns whether the home has all voters of the metadata log.
 
     Raises:
-        Failure: they cannot move there.
+        Failure: they cannot move there, or the asked node cannot confirm it.
     """
     voters = [it for it in nodes if it.is_metadata_voter]
-    if not any(it.is_self for it in voters):
-        # Only a voter can tell whether a node that has not replied votes.
-        voters += [it for it in nodes if it.is_member and it.copies is None]
     if {it.datacenter for it in voters} == {home}:
-        return True
+        # Only a voter can tell whether a node that has not replied votes.
+        silent = [it for it in nodes if it.is_member and it.copies is None]
+        unknown = [it for it in silent if it.datacenter != home]
+        if not unknown or any(it.is_self for it in voters):
+            return True
+        if any(it.status in ("dead", "left") for it in unknown):
+            names = ", ".join(it.name or it.node[:8] for it in voters)
+            raise Failure(
+                f"the leaders are in {home}, but a node outside it is down and may still vote in"
+                " the metadata log. Do not stop the old home yet. Repeat the command with"
+                f" --server and one of these voters: {names}"
+            )
     if not any(
         it.datacenter == home and it.state == "active" and "rebalancer" in it.roles for it in nodes
     ):

@@ -148,3 +148,17 @@ def test_a_switchover_waits_for_voters_that_are_cut_off(
     cluster.metadata_status = MetadataStatus(role="follower", voters=tuple(map(node_id, voters)))
     monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
     assert ran(cluster, capsys, "datacenter", "switchover", "dc1", "--wait")[0] == expected
+
+
+def test_a_node_that_cannot_confirm_a_switchover_says_so_at_once(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = fake_cluster(finish_moves(run(with_copies(), SetHome("dc2"))), node_id(1))
+    set_metadata_voters(cluster, range(3, 6))
+    cluster.metadata_status = MetadataStatus(role="learner", voters=(*map(node_id, range(3, 6)),))
+    slept: list[float] = []
+    pace = Pace(interval_s=60, sleep=slept.append, clock=lambda: sum(slept))
+    monkeypatch.setattr(datacenters, "Pace", lambda: pace)
+    code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
+    assert code == 1 and not slept
+    assert "Repeat the command with --server and one of these voters" in complaint
