@@ -78,7 +78,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "leaves out those that it does not measure, such as `total_net_repl_input_bytes`, "
         "`total_net_repl_output_bytes` and `clients_in_timeout_table`; `avg_ttl` is always 0",
         "A constant 0 would look like a measurement. The growth of `master_repl_offset` shows "
-        "the bytes of commands for each replica.",
+        "how many bytes of commands each replica gets.",
     ),
     KnownDifference(
         "memory",

@@ -210,7 +210,8 @@ def node_documents(port: ClusterPort) -> list[JsonValue]:
     views = {view.node: view for view in port.members()}
     readings, reports = port.phi(), port.statistics().control.reports
     loads = None if cluster_map is None else Loads(cluster_map, overview_of(port, cluster_map))
-    # For nodes that did not report. Only a voter has a current list.
+    # A node without a report counts as a voter if this node lists it. Only a voter's list is
+    # current.
     listed = port.metadata().voters
     voters = set(listed if port.own_id in listed else ()) - reports.keys()
     voters.update(node for node, report in reports.items() if report.is_metadata_voter)
