@@ -68,16 +68,6 @@ def apply_splits(state: NodeState, log: GroupLog, index: int) -> None:
         store.apply(log, index)
 
 
-def gives_up_slots(log: GroupLog, index: int) -> bool:
-    """Whether a split up to `index` gives some slots to no group."""
-    slots = SlotSet(log.slots)
-    for split in log.waiting_splits():
-        if split.at <= index and slots - SlotSet.union(SlotSet(it.slots) for it in split.parts):
-            return True
-        slots = SlotSet(split.parts[0].slots)
-    return False
-
-
 def is_map_too_old(state: NodeState, log: GroupLog, index: int) -> bool:
     """Whether a split up to `index` gives up slots, and the map lacks their new partitions.
 

@@ -11,7 +11,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Message, Replicate
-from cluster.replication.remainders import apply_splits, gives_up_slots, is_map_too_old
+from cluster.replication.remainders import apply_splits, is_map_too_old
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
@@ -173,7 +173,8 @@ def apply_commits(state: NodeState) -> None:
 def _apply_changes(state: NodeState, group: Group, index: int) -> bool:
     """Applies entries that may include splits. Returns False if that must be tried again."""
     log = group.log
-    if group.is_different and gives_up_slots(log, index):
+    if group.is_different and any(split.at <= index for split in log.waiting_splits()):
+        # A split may give up slots, and the journal would mark its parts only afterwards.
         state.hold_drop(group.number)
     elif not is_map_too_old(state, log, index):
         with suppress(StorageError):
@@ -194,7 +195,6 @@ def _open_children(state: NodeState, group: Group) -> None:
         link.is_ack_wanted = True
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
-        state.set_different(child, group.is_different)
         if child.leader is not None:
             continue
         if group.first and child.term == child.log.last_term > 0:

@@ -624,6 +624,25 @@ async def test_a_difference_is_saved_before_a_snapshot_after_a_restart(
         assert not any(record.is_different for record in servers[3].cluster.saved_groups.values())
 
 
+async def test_a_copy_that_differs_is_saved_before_it_splits(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """A crash right after the split could leave a part without the mark in the journal."""
+    maps = await differ_without_room(servers, autojump_clock)
+    maps.split(1)
+    await follow(servers, maps)
+    await trio.sleep(20)
+    assert servers[3].engine.groups.logs.keys() == {1, 2, 3}
+    assert await servers.ask(3, f"SET {KEYS[1]} new") == "OK"
+    servers[3].files.on_call = None
+    await trio.sleep(20)
+    await follow(servers, maps)
+    await trio.sleep(20)
+    assert len(servers[3].files.subdirectories) == 1
+    for number in maps.newest.partitions.keys() - {2, 3}:
+        assert await compare(servers, number) == {"equal": 3}
+
+
 async def test_a_node_reports_why_it_keeps_a_partition_that_has_moved_away(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
