@@ -110,7 +110,8 @@ def _version_range(text: str) -> tuple[ssl.TLSVersion, ssl.TLSVersion]:
 def _load_certificate(context: ssl.SSLContext, settings: Settings) -> None:
     certificate, key = map(settings.located, (settings.tls_cert_file, settings.tls_key_file))
     if not certificate or not key:
-        raise OSError("tls-port needs tls-cert-file and tls-key-file")
+        option = "tls-port" if settings.tls_port else "tls-replication with a certificate"
+        raise OSError(f"{option} needs tls-cert-file and tls-key-file")
     try:
         # Without a password argument, OpenSSL would ask for one on the terminal.
         context.load_cert_chain(certificate, key, settings.tls_key_file_pass)
