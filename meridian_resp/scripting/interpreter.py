@@ -404,7 +404,7 @@ class Interpreter:
             if not self._calls % _CALLS_PER_CHECK:
                 # The hook that counts Lua instructions rarely fires in a script that spends its
                 # time in slow commands, so check here too.
-                reason = self._host.interrupt()
+                reason = self._interrupt()
                 if reason is not None:
                     raise Raised(reason, is_final=True)
             reply = self._host.call(arguments)

@@ -598,3 +598,23 @@ def test_a_step_of_the_collector_is_not_a_whole_cycle() -> None:
 def test_a_script_can_be_killed_between_two_collections() -> None:
     reply, _ = BusyServer().evaluate("for i = 1, 20 do collectgarbage() end", "SCRIPT KILL")
     assert reply.startswith(KILLED)
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+def test_a_script_that_is_killed_in_a_call_leaves_no_state(is_function: bool) -> None:
+    """The compiler runs a part of code that has such a function with varargs."""
+    endless = "while true do redis.pcall('get', 'a') end"
+    varargs = "local function f(a, b, c, ...) return ... end"
+    server = BusyServer()
+    if is_function:
+        code = f"""#!lua name=a
+            local count = 0
+            redis.register_function('count', function() return count end)
+            redis.register_function('endless', function() count = 1 {endless} end)"""
+        server.ask(server.author, request("FUNCTION", "LOAD", code))
+        server.busy_io.actions.append(lambda: server.other.send(line("FUNCTION KILL")))
+        assert server.ask(server.author, "FCALL endless 0").startswith(KILLED)
+        assert server.ask(server.author, "FCALL count 0") == b":0\r\n"
+    else:
+        assert server.evaluate(endless, "SCRIPT KILL")[0].startswith(KILLED)
+        assert server.evaluate(f"{varargs} return f(1, 2, 3, 4)")[0] == b":4\r\n"
