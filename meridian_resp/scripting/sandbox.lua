@@ -357,10 +357,13 @@ function globals.load(reader, name)
   return f, message
 end
 
--- --- coroutines: each has a hook of its own ---
+-- --- coroutines ---
 
+-- A coroutine has a hook only while it runs. Lua keeps hooks in a table by the address of their
+-- coroutine, and does not remove those of collected coroutines.
 local function resumed(thread, is_good, ...)
-  if status(thread) == 'dead' then
+  local state = status(thread)
+  if state == 'dead' or state == 'suspended' then
     sethook(thread)
   end
   if is_good then
@@ -376,8 +379,20 @@ local FREE_SLOTS = 16
 -- It also ends the process if it gets no memory for these messages of `resume`, so they are kept.
 host.kept_messages = {'C stack overflow', 'error in error handling'}
 
+-- A coroutine may yield or end before its hook is called, so the number of resumes counts, too.
+local RESUMES_PER_CHECK = 16
+local resume_count = 0
+
 local function checked_resume(thread, ...)
-  if select('#', ...) > FREE_SLOTS or status(thread) ~= 'suspended' then
+  resume_count = resume_count + 1
+  if resume_count % RESUMES_PER_CHECK == 0 then
+    on_hook('count')
+  end
+  local is_suspended = status(thread) == 'suspended'
+  if is_suspended then
+    sethook(thread, on_hook, '', INSTRUCTIONS)
+  end
+  if select('#', ...) > FREE_SLOTS or not is_suspended then
     host.require_stack_room()
   end
   return resumed(thread, resume(thread, ...))
@@ -385,20 +400,11 @@ end
 
 local threads = copied(coroutine)
 
--- A short coroutine ends before its hook is called, so their number counts, too.
-local THREADS_PER_CHECK = 16
-local thread_count = 0
 -- The C functions behind wrappers. As in Redis, a coroutine cannot start with one.
 local wrapped = {}
 
 function threads.create(f)
-  thread_count = thread_count + 1
-  if thread_count % THREADS_PER_CHECK == 0 then
-    on_hook('count')
-  end
-  local thread = create(wrapped[f] or f)
-  sethook(thread, on_hook, '', INSTRUCTIONS)
-  return thread
+  return create(wrapped[f] or f)
 end
 
 function threads.resume(thread, ...)

@@ -618,3 +618,30 @@ def test_a_script_that_is_killed_in_a_call_leaves_no_state(is_function: bool) ->
     else:
         assert server.evaluate(endless, "SCRIPT KILL")[0].startswith(KILLED)
         assert server.evaluate(f"{varargs} return f(1, 2, 3, 4)")[0] == b":4\r\n"
+
+
+def test_unfinished_coroutines_leave_no_memory_behind() -> None:
+    script = """
+        local threads = {}
+        for i = 1, ARGV[1] do
+          threads[i] = coroutine.wrap(function() coroutine.yield() end)
+          if i % 2 == 0 then threads[i]() end
+        end
+        threads = nil
+        collectgarbage()
+        return collectgarbage('count')"""
+    server = SimulatedServer().open()
+    client = server.connect()
+    before_kb, after_kb = (
+        int(server.ask(client, request("EVAL", script, 0, count))[1:]) for count in (1, 20_000)
+    )
+    assert after_kb < before_kb + 100
+
+
+def test_a_script_is_killed_within_a_few_short_resumes() -> None:
+    script = """
+        local step = coroutine.wrap(function()
+          while true do for i = 1, 1900 do end coroutine.yield() end
+        end)
+        for i = 1, 20 do step() end"""
+    assert BusyServer().evaluate(script, "SCRIPT KILL")[0].startswith(KILLED)
