@@ -434,7 +434,7 @@ local high, low
 local numbers = copied(math)
 
 local function set_seed(seed)
-  seed = seed % 4294967296
+  seed = seed >= -2^63 and seed < 2^63 and seed % 4294967296 or 0 -- as in C, also for NaN
   high, low = floor(seed / 256), seed % 256 * 65536 + 0x330E
 end
 

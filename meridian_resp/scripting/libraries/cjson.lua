@@ -368,7 +368,7 @@ local function integer_setting(settings, key, value, lowest, highest, name, plac
     local number = tonumber(value)
     if not number then
       refuse_argument(place, name, 'number expected, got ' .. type(value))
-    elseif number < lowest or number > highest then
+    elseif not (number >= lowest and number <= highest) then
       local range = format('expected integer between %d and %d', lowest, highest)
       refuse_argument(1, name, range)
     end

@@ -239,3 +239,21 @@ def test_garbage_is_collected_at_the_limit_of_nested_calls(
     server = SimulatedServer().open()
     assert server.ask(server.connect(), request("EVAL", script, 0)) == b"+PONG\r\n"
     assert "ERROR" not in caplog.text
+
+
+@pytest.mark.parametrize("number", ["0 / 0", "1 / 0", "-1 / 0"])
+@pytest.mark.parametrize(
+    ("setting", "condition"),
+    [
+        ("math.randomseed", "math.random(1) == 1"),
+        ("cjson.encode_number_precision", "cjson.encode(1.5) == '1.5'"),
+        ("cjson.decode_max_depth", "cjson.decode_max_depth() == 1000"),
+    ],
+)
+def test_a_setting_that_is_not_finite_does_not_harm_the_next_script(
+    setting: str, condition: str, number: str
+) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, request("EVAL", f"{setting}({number})", 0))
+    assert server.ask(client, request("EVAL", f"return {condition}", 0)) == b":1\r\n"
