@@ -126,6 +126,9 @@ local function caught(e)
   return type(e) == 'string' and match(e, OWN_PLACE) or e
 end
 
+-- Each tail call of the past counts as a level of the stack, and the hook may be off in a handler.
+local LEVELS_MAX = 1000
+
 -- The handler of errors that a script does not catch: adds where they come from.
 local function located(e)
   if e == NO_MEMORY then
@@ -138,7 +141,7 @@ local function located(e)
     level = level + 1
     info = getinfo(level, 'Sl')
   end
-  while info and (info.source == OWN_SOURCE or info.what == 'tail') do
+  while info and level < LEVELS_MAX and (info.source == OWN_SOURCE or info.what == 'tail') do
     level = level + 1
     info = getinfo(level, 'Sl')
   end

@@ -645,3 +645,13 @@ def test_a_script_is_killed_within_a_few_short_resumes() -> None:
         end)
         for i = 1, 20 do step() end"""
     assert BusyServer().evaluate(script, "SCRIPT KILL")[0].startswith(KILLED)
+
+
+def test_an_error_after_many_tail_calls_is_reported_at_once() -> None:
+    """Each tail call is a level of the stack. A kill would repeat the search without a hook."""
+    script = """
+        local function f(n) if n == 0 then return cjson.decode('[') end return f(n - 1) end
+        f(1e5)"""
+    checks_for_calls = 400
+    reply, _ = BusyServer().evaluate(script, *["PING"] * checks_for_calls, "SCRIPT KILL")
+    assert reply.startswith(b"-ERR Expected value")
