@@ -291,9 +291,30 @@ end
 
 local insert = table.insert
 
+-- Converts a number to an `int` as C does. NaN and numbers beyond 64 bits give 0.
+local function c_integer(number)
+  if not (number >= -2^63 and number < 2^63) then
+    return 0
+  end
+  number = (number < 0 and ceil(number) or floor(number)) % 2^32
+  return number < 2^31 and number or number - 2^32
+end
+
 function table.insert(...)
-  if contents[(...)] then
+  local t, position, value = ...
+  if contents[t] then
     error(READ_ONLY, 0)
+  end
+  if select('#', ...) == 3 and type(t) == 'table' then
+    position = c_integer(tonumber(position) or 0)
+    -- Lua visits each index down to the position, which can take minutes. In C it calls no hook.
+    if position < 0 then
+      for place = #t, position, -1 do
+        rawset(t, place + 1, rawget(t, place))
+      end
+      rawset(t, position, value)
+      return
+    end
   end
   insert(...)
 end
@@ -437,7 +458,7 @@ local high, low
 local numbers = copied(math)
 
 local function set_seed(seed)
-  seed = seed >= -2^63 and seed < 2^63 and seed % 4294967296 or 0 -- as in C, also for NaN
+  seed = c_integer(seed) % 4294967296
   high, low = floor(seed / 256), seed % 256 * 65536 + 0x330E
 end
 

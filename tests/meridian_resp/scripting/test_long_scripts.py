@@ -655,3 +655,16 @@ def test_an_error_after_many_tail_calls_is_reported_at_once() -> None:
     checks_for_calls = 400
     reply, _ = BusyServer().evaluate(script, *["PING"] * checks_for_calls, "SCRIPT KILL")
     assert reply.startswith(b"-ERR Expected value")
+
+
+@pytest.mark.parametrize("position", ["-1e6", "'-1e6'", "2^40 - 1e6"])
+def test_an_insertion_far_below_the_start_is_killed(position: str) -> None:
+    reply, _ = BusyServer().evaluate(f"table.insert({{}}, {position}, 1)", "SCRIPT KILL")
+    assert reply.startswith(KILLED)
+
+
+@pytest.mark.parametrize("position", ["-1", "-1.5", "2^32 - 1"])
+def test_an_insertion_below_the_first_element_moves_all(position: str) -> None:
+    script = f"local t = {{[-1] = 1, [0] = 2, 3}} table.insert(t, {position}, 0) "
+    reply, _ = BusyServer().evaluate(script + "return table.concat(t, '', -1, 2)")
+    assert reply == b"$4\r\n0123\r\n"
