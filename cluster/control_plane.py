@@ -28,6 +28,7 @@ from cluster.duplicates import Duplicates
 from cluster.encoding import EncodingError, decode, encode
 from cluster.identity import Endpoint, NodeId
 from cluster.journal.records import Record
+from cluster.manual_setup import ManualSetup
 from cluster.membership import events as swim_events
 from cluster.membership import messages as gossip
 from cluster.membership.exchange import INVITATION
@@ -77,6 +78,7 @@ class ControlPlane:
         self._recovery = Recovery(state, self._old_copies, self._reporting)
         self._rebalancing = Rebalancing(state, self._reporting)
         self._announcements = Announcements(state)
+        self._setup = ManualSetup(state, self._on_request)
         self._timers = (
             state.swim,
             state.bootstrap,
@@ -88,6 +90,7 @@ class ControlPlane:
             self._reporting,
             self._rebalancing,
             self._announcements,
+            self._setup,
         )
         self._leave_requests: list[int] = []
         self._aliases: dict[Endpoint, NodeId] = {}
@@ -122,7 +125,7 @@ class ControlPlane:
         elif isinstance(event, events.Saved):
             state.outbox.saves.complete(event.write, now)
         elif isinstance(event, events.Requested):
-            self._on_request(event.request_id, event.request)
+            self._setup.request(event.request_id, event.request)
         elif isinstance(event, events.LinkFailed):
             self._duplicates.link_failed(event.endpoint, is_duplicate=event.is_duplicate)
             if not event.is_duplicate:

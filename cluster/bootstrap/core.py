@@ -59,11 +59,13 @@ class Bootstrap:
 
     Attributes:
         cluster: the cluster that this node has joined; set when its record is durable.
+        late_claim: the slots that this node had claimed when an existing cluster added it.
     """
 
     def __init__(self, state: BootstrapState) -> None:
         self.durable = state.durable
         self.cluster = state.durable.cluster
+        self.late_claim = SlotSet()
         self._state = state
         self._proposer = Proposer(state)
         self._participant = Participant(state, self._proposer)
@@ -80,6 +82,11 @@ class Bootstrap:
         if self.durable.prepared is not None:
             return Stage.PREPARED
         return Stage.UNFORMED if self._proposer.phase is Phase.IDLE else Stage.PROPOSING
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the claim can no longer change, because a proposal or a map contains it."""
+        return self.durable.is_bound or self._proposer.phase is Phase.PREPARING
 
     def set_members(self, members: Iterable[MemberView], now: float) -> None:
         state = self._state
@@ -116,7 +123,7 @@ class Bootstrap:
             case wire.ClaimsRequest(call):
                 if node < state.own:
                     proposer.withdraw()
-                reply = wire.ClaimsReply(call, self.durable.claim, state.has_data(), self._is_busy)
+                reply = wire.ClaimsReply(call, self.durable.claim, state.has_data(), self.is_busy)
                 state.reply(endpoint, reply)
             case wire.ClaimsReply():
                 proposer.on_claims(node, message)
@@ -153,7 +160,8 @@ class Bootstrap:
                 "empty data directory"
             )
             return
-        ignored = 0 if is_founder else len(durable.claim.slots)
+        if not is_founder:
+            self.late_claim = durable.claim.slots
         if (prepared := durable.prepared) is not None:
             if not is_founder:
                 state.save(RecordKind.BOOTSTRAP_ABORTED, prepared.identifier)
@@ -164,9 +172,6 @@ class Bootstrap:
         state.outbox.saves.when_durable(self._joined, now)
         self._proposer.finish(Done())
         state.outbox.log(logging.INFO, f"Joined cluster {cluster}")
-        if ignored:
-            text = f"Ignoring {ignored} claimed slots: the cluster has a map already"
-            state.outbox.log(logging.INFO, text)
         self._advance()
 
     def deadline(self) -> float | None:
@@ -185,10 +190,6 @@ class Bootstrap:
         self.durable.check_invariants()
         assert not self.durable.is_bound or self._proposer.phase is Phase.IDLE
 
-    @property
-    def _is_busy(self) -> bool:
-        return self.durable.is_bound or self._proposer.phase is Phase.PREPARING
-
     def _joined(self, now: float) -> None:
         self.cluster = self.durable.cluster
 
@@ -199,7 +200,7 @@ class Bootstrap:
     def _changed_claim(self, request: ClaimRequest) -> Claim | str:
         """Returns the claim after a request, or an error text (that of Redis if it has one)."""
         claim = self.durable.claim
-        if self._is_busy:  # a proposal contains the current claim
+        if self.is_busy:
             return "ERR the cluster is being formed, try again"
         match request:
             case AssignSlots(slots=slots):
