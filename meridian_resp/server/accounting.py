@@ -73,7 +73,10 @@ class Accounting:
         """Counts an error for INFO errorstats; returns the error reply."""
         code = text.split(" ", 1)[0]
         counts = self.errors_by_code
-        if code not in counts and (len(counts) >= _CODES_MAX or len(code) > _CODE_LENGTH_MAX):
+        # Bytes that are not UTF-8 cannot be the label of a metric.
+        if code not in counts and (
+            len(counts) >= _CODES_MAX or len(code) > _CODE_LENGTH_MAX or not code.isprintable()
+        ):
             code = "ERR"
         counts[code] = counts.get(code, 0) + 1
         return error(text)
