@@ -28,6 +28,8 @@ _ESCAPE_BYTES: Final = 4
 #: Scripts can invent error codes. Further or longer ones count as ERR.
 _CODES_MAX: Final = 128
 _CODE_LENGTH_MAX: Final = 64
+#: Counted even beyond the limit, because tools/deploy/alerts.yml depends on them.
+_CODES_OF_ALERTS: Final = frozenset({"NOQUORUM", "OOM", "UNKNOWN"})
 
 
 class Accounting:
@@ -73,8 +75,9 @@ class Accounting:
         """Counts an error for INFO errorstats; returns the error reply."""
         code = text.split(" ", 1)[0]
         counts = self.errors_by_code
+        is_known = code in counts or code in _CODES_OF_ALERTS
         # Bytes that are not UTF-8 cannot be the label of a metric.
-        if code not in counts and (
+        if not is_known and (
             len(counts) >= _CODES_MAX or len(code) > _CODE_LENGTH_MAX or not code.isprintable()
         ):
             code = "ERR"

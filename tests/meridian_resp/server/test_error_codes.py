@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from meridian_resp.server.metrics import MeridianCollector, render_metrics
 from tests.harness.simulated_server import SimulatedServer, request
+from tests.tidy.sources import ROOT
 
 
 def fail_with(server: SimulatedServer, text: bytes) -> None:
@@ -20,3 +23,15 @@ async def test_metrics_are_served_after_a_code_that_is_not_text(accept: str) -> 
     collector = MeridianCollector(server.node.statistics, server.node.storage_statistics)
     page, _ = await render_metrics(collector, accept)
     assert b'meridian_error_replies_total{code="ERR"} 1' in page
+
+
+def test_codes_of_alerts_are_counted_after_scripts_have_used_up_the_limit() -> None:
+    server = SimulatedServer().open()
+    for number in range(200):
+        fail_with(server, b"job%d is locked" % number)
+    rules = (ROOT / "tools/deploy/alerts.yml").read_text()
+    codes = "|".join(re.findall(r'code=~?"(.*?)"', rules)).split("|")
+    assert "OOM" in codes
+    for code in codes:
+        server.node.accounting.count_error(f"{code} text")
+        assert server.node.statistics().errors_by_code.get(code) == 1
