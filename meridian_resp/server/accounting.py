@@ -73,7 +73,7 @@ class Accounting:
 
     def count_error(self, text: str) -> bytes:
         """Counts an error for INFO errorstats; returns the error reply."""
-        code = text.split(" ", 1)[0]
+        code = text.split(" ", 1)[0].replace(":", "_").replace("#", "_")  # separators in INFO
         counts = self.errors_by_code
         is_known = code in counts or code in _CODES_OF_ALERTS
         # Bytes that are not UTF-8 cannot be the label of a metric.

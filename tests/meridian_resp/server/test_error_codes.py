@@ -35,3 +35,10 @@ def test_codes_of_alerts_are_counted_after_scripts_have_used_up_the_limit() -> N
     for code in codes:
         server.node.accounting.count_error(f"{code} text")
         assert server.node.statistics().errors_by_code.get(code) == 1
+
+
+@pytest.mark.parametrize(("code", "shown"), [(b"Error:", b"Error_"), (b"#1", b"_1")])
+def test_info_replaces_its_separators_in_a_code(code: bytes, shown: bytes) -> None:
+    server = SimulatedServer().open()
+    fail_with(server, code + b" text")
+    assert b"\nerrorstat_%b:count=1\r" % shown in server.ask(server.connect(), "INFO errorstats")
