@@ -186,7 +186,7 @@ def _field(name: str, fields: Mapping[str, list[str]]) -> str:
         return _WORST[name](values)
     if name == "module":  # the only name with several lines
         return "\r\nmodule:".join(values)
-    if name.endswith("_human"):
+    if name.endswith("_human") and not name.startswith("errorstat_"):
         return human(int(_total(fields[name.removesuffix("_human")])))
     if not name.startswith(_SUMS) or "=" not in values[0]:
         return _total(values)

@@ -114,3 +114,8 @@ async def test_a_worker_that_has_left_is_not_missed_while_it_starts(tmp_path: Pa
 def test_info_covers_the_storage_of_all_workers(name: str) -> None:
     replies = {n: bulk(f"# Persistence\r\n{name}:{n}\r\n".encode()) for n in (1, 2)}
     assert f"{name}:3\r".encode() in encode(RULES["info"].reply(Results(0, replies)), 2)
+
+
+def test_info_adds_up_an_error_code_that_ends_like_a_size() -> None:
+    replies = {n: bulk(b"# Errorstats\r\nerrorstat_not_human:count=%d\r\n" % n) for n in (1, 2)}
+    assert b"not_human:count=3\r" in encode(RULES["info"].reply(Results(0, replies)), 2)
