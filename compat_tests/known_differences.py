@@ -786,6 +786,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "A permission that is missing must not be usable in any way.",
     ),
     KnownDifference(
+        "password-removed",
+        "a client that has not logged in, after the password of default was removed or that user "
+        "was turned on",
+        "serves it",
+        "answers NOAUTH until it logs in, sends RESET or reconnects",
+        "Protected mode checks only new connections, so a client on another machine would get "
+        "access without a password.",
+    ),
+    KnownDifference(
         "acl-files",
         "aclfile, user, requirepass",
         "ignores requirepass if there is an aclfile; refuses two equal `user` lines",

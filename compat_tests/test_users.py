@@ -250,6 +250,20 @@ def test_every_destination_of_georadius_is_checked(both2: Both) -> None:
             assert client.do(*start.split(), *end.split()).startswith(b"-NOPERM")
 
 
+def test_removing_the_password_logs_no_client_in(both2: Both) -> None:
+    reason_for("password-removed")
+    both2.do("CONFIG", "SET", "requirepass", "secret")
+    with closing(Both(both2.pair)) as client:
+        try:
+            client.error("NOAUTH", "PING")
+        finally:
+            both2.do("CONFIG", "SET", "requirepass", "")
+        assert client.redis.do("PING") == b"+PONG\r\n"
+        assert client.meridian.do("PING").startswith(b"-NOAUTH")
+        client.do("RESET")
+        client.do("PING")
+
+
 @pytest.mark.parametrize("command", ["SUBSCRIBE", "SSUBSCRIBE", "PSUBSCRIBE"])
 def test_a_subscriber_who_loses_a_channel_is_disconnected(both: Both, command: str) -> None:
     loser, keeper = alice(both, "+@all &a &b"), both.another()
