@@ -27,6 +27,7 @@ from cluster.placement.planning import (
     moves_to_start,
     needs_reports,
     replacement,
+    slots_to_recall,
 )
 from cluster.reporting import Reporting
 from cluster.reports import NodeReport
@@ -117,6 +118,10 @@ class Rebalancing:
         if numbers := moves_to_start(current, live, options.moves_max):
             return commands.StartMoves(numbers)
         if current.wanted_owners:
+            if recall := slots_to_recall(current):
+                text = f"Slots {recall.slots} stay in the home datacenter, despite CLUSTER SETSLOT"
+                self._state.outbox.log(logging.WARNING, text)
+                return recall
             if owners_stable_s < OWNERS_SETTLE_S:
                 return None
             if apply_wanted_owners(current, commands.ApplyWantedOwners()) != current:

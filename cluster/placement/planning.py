@@ -15,7 +15,7 @@ from attrs import frozen
 
 from cluster.identity import NodeId
 from cluster.membership.events import MemberView
-from cluster.metadata.commands import PlanMoves, PlannedChange, ReplaceMember
+from cluster.metadata.commands import MoveSlots, PlanMoves, PlannedChange, ReplaceMember
 from cluster.metadata.partition_changes import halve, is_changing_home, splittable, started
 from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
@@ -31,7 +31,7 @@ from cluster.metadata.values import (
 )
 from cluster.placement.planner import partitions_wanted
 from cluster.reports import CopiesReport, NodeReport
-from cluster.slots import SLOT_COUNT
+from cluster.slots import SLOT_COUNT, SlotSet
 
 
 @frozen
@@ -232,6 +232,28 @@ def replacement(current: ClusterMap, live: Collection[NodeId]) -> ReplaceMember 
         if old is not None and not current.partitions_with(member.node):
             return ReplaceMember(old, member.node)
     return None
+
+
+def slots_to_recall(current: ClusterMap) -> MoveSlots | None:
+    """Finds slots whose wanted owner is outside the home, and gives some to a node at home.
+
+    A switchover or the first remote copies can follow CLUSTER SETSLOT before the slots have moved.
+    `ApplyWantedOwners` would then drop all their copies at home. It cannot skip these slots
+    itself, because older builds apply the same command to the map.
+    """
+    home, members = current.home_datacenter, current.members
+    away = SlotSet.union(
+        slots for node, slots in current.wanted_owners.items() if members[node].datacenter != home
+    )
+    if not (away and current.copies):
+        return None
+    takers = _taking_members(current, members)
+    owners = [m.node for m in takers if m.datacenter == home and m.replicates is None]
+    for node in owners:
+        led = [p.slots for p in current.partitions.values() if leader_in(p.target, home) == node]
+        if slots := away & SlotSet.union(led):
+            return MoveSlots(slots, node)
+    return MoveSlots(away, owners[0]) if owners else None
 
 
 def _taking_members(current: ClusterMap, live: Collection[NodeId]) -> list[MapMember]:

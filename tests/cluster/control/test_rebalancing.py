@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from attrs import evolve
 
 from cluster import requests as r
-from cluster.metadata.commands import MoveSlots, SetMemberState, SetSetting
+from cluster.membership.node_metadata import NodeMetadata
+from cluster.metadata.commands import MoveSlots, SetCopies, SetHome, SetMemberState, SetSetting
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
@@ -125,6 +127,29 @@ def test_wanted_owners_are_applied_after_a_pause() -> None:
         world.must(world.machines[0], MoveSlots(SlotSet.of([slot]), late.node))
     world.run_until(lambda: led_by(world, late) == 20)
     assert len(map_of(world.machines[0]).partitions) == 129
+
+
+@pytest.mark.parametrize("home", ["dc1", "dc2"])
+def test_a_reshard_never_takes_slots_out_of_the_home(home: str) -> None:
+    """The first copies or a switchover come before the new owners are applied."""
+    world = CalmWorld(2, options=BY_HAND)
+    world.meet()
+    remote = [world.world.add(BY_HAND, metadata=NodeMetadata(datacenter="dc2")) for _ in range(2)]
+    world.meet(*remote)
+    asked = world.machines[0]
+    world.must(asked, r.CommitPlan(map_of(asked).epoch))
+    world.run_until(lambda: is_still(world))
+    owner = (remote[0] if home == "dc1" else asked).node
+    assert owner is not None
+    reshard, copies = MoveSlots(SlotSet.of(range(1000)), owner), SetCopies("dc2", 2)
+    for command in (reshard, copies) if home == "dc1" else (copies, reshard, SetHome("dc2")):
+        world.must(asked, command)
+    world.run_until(lambda: not map_of(asked).wanted_owners and is_still(world), 60.0)
+    current = map_of(asked)
+    for partition in current.partitions.values():
+        assert {current.members[node].datacenter for node in partition.voters} == {home}
+        assert len(current.remote_of(partition.placements)) == 2
+    assert len(current.partitions) == 128
 
 
 def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
