@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from cluster.slots import SlotSet
 from tools.ctl.cluster import Cluster, Node, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.commands.changes import (
@@ -76,6 +77,8 @@ def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
         if options.wait:
             wait_applied(cluster, document, Pace())
             status = yield from _wait_until(cluster, lambda it: _has_switched(cluster, it, name))
+            if status.datacenters:
+                _require_placed_in(cluster, name)
             yield _last_line(status)
 
 
@@ -138,6 +141,18 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
             f" Do not stop the old home until {home} has an active node with the role rebalancer"
         )
     return False
+
+
+def _require_placed_in(cluster: Cluster, home: str) -> None:
+    """Raises `Failure` if a partition is placed outside the home, so no move brings it there."""
+    outside = {it.node for it in cluster.nodes() if it.datacenter != home}
+    away = [it for it in cluster.map().partitions if outside.intersection(it.wanted)]
+    if slots := SlotSet.union(SlotSet.parse(it.slots) for it in away):
+        raise Failure(
+            f"the slots {slots} are placed outside {home}. Do not stop the old home yet. Run"
+            f" `meridian-ctl settings unpin {slots}` and `meridian-ctl commit --wait`, and repeat"
+            " this command"
+        )
 
 
 def _is_at_home(status: Status) -> bool:

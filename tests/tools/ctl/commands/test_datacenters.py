@@ -9,13 +9,14 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.membership.node_metadata import ALL_ROLES, Role
-from cluster.metadata.commands import AcceptLoss, SetCopies, SetHome
+from cluster.metadata.commands import AcceptLoss, ApplyWantedOwners, MoveSlots, SetCopies, SetHome
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import MetadataStatus
 from cluster.metadata.values import ClusterMap
 from cluster.placement.planning import make_cluster_plan
 from cluster.reports import CopiesReport, RemoteReport
 from cluster.requests import Done, Request
+from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
@@ -162,3 +163,16 @@ def test_a_node_that_cannot_confirm_a_switchover_says_so_at_once(
     code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
     assert code == 1 and not slept
     assert "Repeat the command with --server and one of these voters" in complaint
+
+
+@pytest.mark.parametrize("has_moved", [True, False])
+def test_a_switchover_fails_if_a_partition_is_placed_outside_the_new_home(
+    capsys: pytest.CaptureFixture[str], has_moved: bool
+) -> None:
+    reshard = MoveSlots(SlotSet.of(range(128)), node_id(0))
+    current = finish_moves(run(with_copies(), reshard, SetHome("dc2")))
+    current = run(current, ApplyWantedOwners())
+    cluster = fake_cluster(finish_moves(current) if has_moved else current)
+    set_metadata_voters(cluster, range(3, 6))
+    code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
+    assert code == 1 and "slots 0-127 are placed outside dc2" in complaint
