@@ -805,6 +805,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "users from the command line to the file.",
     ),
     KnownDifference(
+        "acl-log",
+        "ACL LOG",
+        "has `entry-id`, `timestamp-created` and `timestamp-last-updated` from 7.2 on",
+        "has these fields",
+        "Jedis cannot read an entry without them.",
+    ),
+    KnownDifference(
         "acl-cluster",
         "EXEC after permissions were withdrawn, and ACL LOG, in a cluster",
         "runs the commands that are still allowed; logs on the client's node",

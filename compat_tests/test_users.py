@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import redis
 
-from compat_tests.both import Both, Pair
+from compat_tests.both import Both, Pair, shape_of
 from compat_tests.command_names import COMMANDS, QUALIFIED, SUBCOMMANDS
 from compat_tests.grammar import GROUPS, Generator
 from compat_tests.known_differences import reason_for
@@ -61,11 +61,12 @@ def assert_closed(both: Both) -> None:
 def logged(both: Both) -> list[tuple[Any, ...]]:
     """Returns the entries of ACL LOG without their times and clients."""
     one, other = (
-        [tuple(as_map(entry).values())[:5] for entry in entries]
-        for entries in both.shape("clock", "ACL", "LOG")
+        [list(as_map(entry).items())[:7] for entry in entries]  # the fields of Redis 7.0
+        for entries in both.values("ACL", "LOG")
     )
-    assert one == other
-    return one
+    assert [shape_of(dict(entry)) for entry in one] == [shape_of(dict(entry)) for entry in other]
+    assert [entry[:5] for entry in one] == [entry[:5] for entry in other]
+    return [tuple(value for _, value in entry[:5]) for entry in one]
 
 
 def random_rules(random: Random, categories: list[str]) -> list[str]:

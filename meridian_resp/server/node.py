@@ -134,7 +134,7 @@ class Node:
         self.runnables = Runnables(table, is_in_cluster=cluster is not None)
         self.conditions = Conditions(keyspace, self.runnables.allowed)
         self.slow_log = SlowLog(settings.slowlog_log_slower_than_us, settings.slowlog_max_len)
-        self.access_log = AccessLog(settings, io.monotonic, client_line)
+        self.access_log = AccessLog(settings, io.monotonic, io.wall_ms, client_line)
         self.latency = LatencyMonitor(settings.latency_monitor_threshold_ms)
         #: A transaction or script is running; see `ServerPort`.
         self.is_in_transaction = False

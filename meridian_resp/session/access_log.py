@@ -29,6 +29,7 @@ class AccessEntry:
     Attributes:
         place: `toplevel`, `multi` or `lua`.
         at_s, client: monotonic time and CLIENT INFO of the last occurrence.
+        created_ms, updated_ms: Unix times of the first and the last occurrence.
     """
 
     reason: Reason
@@ -37,6 +38,9 @@ class AccessEntry:
     user: bytes
     at_s: float = attrs.field(eq=False)
     client: str = attrs.field(eq=False)
+    identifier: int = attrs.field(eq=False)
+    created_ms: int = attrs.field(eq=False)
+    updated_ms: int = attrs.field(eq=False)
     count: int = attrs.field(eq=False, default=1)
 
 
@@ -47,24 +51,33 @@ class AccessLog:
         self,
         settings: Settings,
         monotonic: Callable[[], float],
+        wall_ms: Callable[[], int],
         describe: Callable[[Session, float], str],
     ) -> None:
         self._settings = settings
         self._monotonic = monotonic
+        self._wall_ms = wall_ms
         self._describe = describe
+        self._next_identifier = 0
         self.entries: deque[AccessEntry] = deque()
 
     def add(
         self, client: Session, reason: Reason, place: str, subject: bytes, user: bytes
     ) -> None:
-        now_s, entries = self._monotonic(), self.entries
+        now_s, now_ms, entries = self._monotonic(), self._wall_ms(), self.entries
         names = subject[:NAME_BYTES_MAX], user[:NAME_BYTES_MAX]
-        entry = AccessEntry(reason, place, *names, now_s, self._describe(client, now_s))
+        line = self._describe(client, now_s)
+        entry = AccessEntry(
+            reason, place, *names, now_s, line, self._next_identifier, now_ms, now_ms
+        )
         for index, earlier in enumerate(itertools.islice(entries, _GROUPED_ENTRIES)):
             if earlier == entry and now_s - earlier.at_s <= _GROUPED_S:
                 entry.count += earlier.count
+                entry.identifier, entry.created_ms = earlier.identifier, earlier.created_ms
                 del entries[index]
                 break
+        else:
+            self._next_identifier += 1
         entries.appendleft(entry)
         while len(entries) > self._settings.acllog_max_len:
             entries.pop()

@@ -56,7 +56,7 @@ class FakeServer:
     def __init__(self) -> None:
         self.slow_log = SlowLog()
         self.latency = LatencyMonitor()
-        self.access_log = AccessLog(Settings(), self.monotonic, client_line)
+        self.access_log = AccessLog(Settings(), self.monotonic, lambda: 0, client_line)
         self.notifications: Notifications
         self.pubsub = PubSub(lambda session: None, lambda: None)
         self.is_in_transaction = False

@@ -315,6 +315,9 @@ def acl_log(context: Context, arguments: list[bytes]) -> Reply:
             (text("username"), bulk(entry.user)),
             (text("age-seconds"), Double(round(now_s - entry.at_s, 3))),
             (text("client-info"), text(entry.client)),
+            (text("entry-id"), integer(entry.identifier)),
+            (text("timestamp-created"), integer(entry.created_ms)),
+            (text("timestamp-last-updated"), integer(entry.updated_ms)),
         ])
         for entry in itertools.islice(entries, count)
     ])  # fmt: skip

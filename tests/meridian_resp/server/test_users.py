@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from itertools import product
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from compat_tests.raw_client import parse
 from meridian_resp.commands.access_checks import find_denial
 from meridian_resp.commands.server import access
 from tests.harness.memory_io import MemoryClient
@@ -164,3 +166,27 @@ def test_migrate_needs_the_keys_that_it_sends(rest: str, is_allowed: bool) -> No
     server = SimulatedServer().open()
     reply = server.ask(log_in(server, "+migrate ~a ~KEYS %R~b"), f"MIGRATE host 1 {rest}")
     assert reply.startswith(b"+NOKEY" if is_allowed else b"-NOPERM")
+
+
+def test_entries_of_the_log_have_an_id_and_two_times() -> None:
+    """Jedis cannot read an entry without these fields of Redis 7.2."""
+    server = SimulatedServer().open()
+    admin, client = server.connect(), log_in(server, "+get")
+    first_ms = server.io.wall_ms()
+    server.ask(client, "GET a")
+    server.pass_s(2)
+    server.ask(client, "GET a", "AUTH alice wrong")
+    last_ms = server.io.wall_ms()
+
+    def newest() -> list[list[object]]:
+        entries: Any = parse(server.ask(admin, "ACL LOG"))
+        return [entry[14:] for entry in entries]
+
+    def fields(number: int, created_ms: int) -> list[object]:
+        times = [b"timestamp-created", created_ms, b"timestamp-last-updated", last_ms]
+        return [b"entry-id", number, *times]
+
+    assert newest() == [fields(1, last_ms), fields(0, first_ms)]
+    server.ask(admin, "ACL LOG RESET")
+    server.ask(client, "GET a")
+    assert newest() == [fields(2, last_ms)]
