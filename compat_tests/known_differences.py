@@ -259,6 +259,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "backup script from copying an old dump.rdb instead of the data of this server.",
     ),
     KnownDifference(
+        "save-scheduled",
+        "BGREWRITEAOF during a BGSAVE, BGSAVE SCHEDULE during a BGREWRITEAOF",
+        "runs the second command after the first",
+        "answers that it is already in progress",
+        "Both commands start the same flush.",
+    ),
+    KnownDifference(
         "eviction",
         "CONFIG SET maxmemory, maxmemory-policy",
         "limits the memory of the process; compares samples of keys",
