@@ -66,6 +66,18 @@ COMMANDS = (
 )  # fmt: skip
 #: Since Redis 7.2 they accept more arguments.
 WITH_LATER_ARITY = ("zrank", "zrevrank")
+#: The tips that differ in Redis 7.4. Cluster clients route these commands by them.
+LATER_TIPS = {
+    **dict.fromkeys(
+        ("acl|deluser", "acl|save", "acl|setuser",
+         "client|setname", "config|resetstat", "config|rewrite"),
+        "request_policy:all_nodes response_policy:all_succeeded",
+    ),
+    "latency|reset": "request_policy:all_nodes response_policy:agg_sum",
+    "msetnx": "",
+    "randomkey": "request_policy:all_shards response_policy:special nondeterministic_output",
+    "scan": "nondeterministic_output request_policy:special response_policy:special",
+}  # fmt: skip
 
 SUBCOMMANDS = {
     "acl": (

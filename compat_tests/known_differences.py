@@ -551,6 +551,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Names, arity, flags, key positions, since and group are the same.",
     ),
     KnownDifference(
+        "later-tips",
+        "the tips in COMMAND INFO",
+        "has other tips in 7.0 than in 7.4 for ten commands, such as MSETNX and ACL DELUSER",
+        "has those of 7.4 for them",
+        "Cluster clients follow the tips. Those of 7.0 tell them to split MSETNX, and to send "
+        "ACL DELUSER to only one node.",
+    ),
+    KnownDifference(
         "configuration",
         "CONFIG GET",
         "parameters of Redis",

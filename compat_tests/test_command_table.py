@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from compat_tests.command_names import COMMANDS, QUALIFIED, WITH_LATER_ARITY
+from compat_tests.command_names import COMMANDS, LATER_TIPS, QUALIFIED, WITH_LATER_ARITY
 from compat_tests.raw_client import as_map
 
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ LATER = {b"client|no-touch", b"client|setinfo", b"cluster|myshardid"}
 
 def difference(redis: list[Any], meridian: list[Any]) -> list[str]:
     """Return one line for each field in which two COMMAND INFO entries differ."""
+    if (tips := LATER_TIPS.get(redis[0].decode())) is not None:
+        redis[FIELDS.index("tips")] = tips.encode().split()
     return [
         f"{field}: redis {redis[index]!r}, meridian {meridian[index]!r}"
         for index, field in enumerate(FIELDS)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from meridian_resp.commands.arguments import shown, switch_argument
 from meridian_resp.commands.connection import NAME_REFUSED, check_client_attribute
+from meridian_resp.commands.declarations import ON_ALL_NODES
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.protocol.replies import OK, Reply, Verbatim, bulk, integer
@@ -104,7 +105,7 @@ def client_getname(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "SETNAME", container="client", arity=3, flags=OWN, group=Group.CONNECTION, since="2.6.9",
     summary="Names this connection.", complexity="O(1)", categories=["@connection"],
-    arguments=[Argument("connection-name")],
+    arguments=[Argument("connection-name")], tips=ON_ALL_NODES,
 )  # fmt: skip
 def client_setname(context: Context, arguments: list[bytes]) -> Reply:
     """CLIENT SETNAME name; an empty name removes the name."""
@@ -117,7 +118,7 @@ def client_setname(context: Context, arguments: list[bytes]) -> Reply:
     "SETINFO", container="client", arity=4, flags=OWN, group=Group.CONNECTION, since="7.2.0",
     summary="Sets the name or version of the client library.", complexity="O(1)",
     categories=["@connection"],
-    tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
+    tips=ON_ALL_NODES,
     arguments=[
         Argument("attr", "oneof", arguments=(
             Argument("libname", token="LIB-NAME"), Argument("libver", token="LIB-VER"),

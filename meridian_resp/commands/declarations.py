@@ -23,6 +23,9 @@ INSERT: Final = Keys(("OW", "insert"))
 #: The keys of a blocking command, before its timeout.
 ALL_BUT_LAST: Final = Keys(("RW", "access", "delete"), last=-2)
 
+#: The tips of a command that cluster clients must send to every node.
+ON_ALL_NODES: Final = ("request_policy:all_nodes", "response_policy:all_succeeded")
+
 KEY: Final = Argument("key", "key", key_spec_index=0)
 KEYS: Final = Argument("key", "key", key_spec_index=0, multiple=True)
 TIMEOUT: Final = Argument("timeout", "double")

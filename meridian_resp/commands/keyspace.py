@@ -58,7 +58,7 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
         Argument("type", token="TYPE", optional=True, since="6.0.0"),
     ],
     history=[("6.0.0", "First version with `TYPE`.")],
-    tips=["nondeterministic_output", "request_policy:special"],
+    tips=["nondeterministic_output", "request_policy:special", "response_policy:special"],
 )  # fmt: skip
 def scan_keys(context: Context, arguments: list[bytes]) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
@@ -166,7 +166,7 @@ def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None
     "RANDOMKEY", arity=1, flags=Flag.READONLY, group=Group.GENERIC, since="1.0.0",
     summary="Returns a random key.", complexity="O(1)",
     categories=["@keyspace"],
-    tips=["request_policy:all_shards", "nondeterministic_output"],
+    tips=["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
 )  # fmt: skip
 def randomkey(context: Context, arguments: list[bytes]) -> Reply:
     """RANDOMKEY: null in an empty database."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from meridian_resp.commands.declarations import ON_ALL_NODES
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, array, bulk
@@ -26,7 +27,6 @@ READ: Final = (
 COMPLEXITY: Final = "That of the script"
 FUNCTION_COMPLEXITY: Final = "That of the function"
 NOTES: Final = "The flags cover all that the Lua code may do: "
-ON_ALL_NODES: Final = ["request_policy:all_nodes", "response_policy:all_succeeded"]
 
 
 def run_arguments(given: str) -> list[Argument]:

@@ -12,7 +12,7 @@ from meridian_resp.commands.access_checks import find_request_denial
 from meridian_resp.commands.arguments import integer_argument, shown
 from meridian_resp.commands.connection import disconnect_user
 from meridian_resp.commands.consistency import split_level
-from meridian_resp.commands.declarations import word
+from meridian_resp.commands.declarations import ON_ALL_NODES, word
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
 from meridian_resp.config.choices import NewChannels
 from meridian_resp.config.errors import RefusedChangeError, ValueRefusedError
@@ -154,7 +154,7 @@ def _describe(selector: Selector) -> list[tuple[bytes, bytes]]:
 @command(
     "SETUSER", container="acl", arity=-3, flags=MANAGEMENT, group=Group.SERVER, since="6.0.0",
     summary="Creates or changes a user. If a rule is refused, nothing changes.",
-    complexity="O(N) for N users and connected clients",
+    complexity="O(N) for N users and connected clients", tips=ON_ALL_NODES,
     history=[("6.2.0", "Patterns of channels."), ("7.0.0", "Selectors; `%R` and `%W`.")],
     arguments=[Argument("username"), Argument("rule", optional=True, multiple=True)],
 )  # fmt: skip
@@ -182,7 +182,7 @@ def acl_setuser(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "DELUSER", container="acl", arity=-3, flags=MANAGEMENT, group=Group.SERVER, since="6.0.0",
     summary="Deletes users and disconnects their clients.",
-    complexity="O(N) for N users and connected clients",
+    complexity="O(N) for N users and connected clients", tips=ON_ALL_NODES,
     arguments=[Argument("username", multiple=True)],
 )  # fmt: skip
 def acl_deluser(context: Context, arguments: list[bytes]) -> Reply:
@@ -214,7 +214,7 @@ def acl_load(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "SAVE", container="acl", arity=2, flags=MANAGEMENT, group=Group.SERVER, since="6.0.0",
-    summary="Writes all users to the ACL file.", complexity=USERS_COST,
+    summary="Writes all users to the ACL file.", complexity=USERS_COST, tips=ON_ALL_NODES,
 )  # fmt: skip
 def acl_save(context: Context, arguments: list[bytes]) -> Reply:
     """ACL SAVE; the file is replaced atomically and fsynced."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from meridian_resp.commands.declarations import ON_ALL_NODES
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.config.errors import ChangeError, RewriteError
 from meridian_resp.config.rewrite import rewrite
@@ -68,7 +69,7 @@ def config_get(context: Context, arguments: list[bytes]) -> Reply:
     since="2.0.0", summary="Changes parameters. If one is refused, none changes.",
     complexity="O(N) for N parameters",
     history=[("7.0.0", "Several parameters in one call.")],
-    tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
+    tips=ON_ALL_NODES,
     arguments=[
         Argument("parameter_value", "block", multiple=True, arguments=(
             Argument("parameter"), Argument("value"),
@@ -89,7 +90,7 @@ def config_set(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "REWRITE", container="config", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
     since="2.8.0", summary="Writes the current settings to the configuration file.",
-    complexity="O(1)",
+    complexity="O(1)", tips=ON_ALL_NODES,
 )  # fmt: skip
 def config_rewrite(context: Context, arguments: list[bytes]) -> Reply:
     """CONFIG REWRITE."""
@@ -103,6 +104,7 @@ def config_rewrite(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "RESETSTAT", container="config", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
     since="2.0.0", summary="Sets the statistics that INFO reports to zero.", complexity="O(1)",
+    tips=ON_ALL_NODES,
 )  # fmt: skip
 def config_resetstat(context: Context, arguments: list[bytes]) -> Reply:
     """CONFIG RESETSTAT."""

@@ -89,7 +89,7 @@ def latency_latest(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "RESET", container="latency", arity=-2, flags=ADMINISTRATION, group=Group.SERVER,
     since="2.8.13", summary="Deletes the spikes of some events, or of all.",
-    complexity="O(1)", tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
+    complexity="O(1)", tips=["request_policy:all_nodes", "response_policy:agg_sum"],
     arguments=[Argument("event", optional=True, multiple=True)],
 )  # fmt: skip
 def latency_reset(context: Context, arguments: list[bytes]) -> Reply:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.arguments import bounded_integer_argument
+from meridian_resp.commands.declarations import ON_ALL_NODES
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import OK, Reply, array, bulk, bulks, integer, text
@@ -81,7 +82,7 @@ def slowlog_len(context: Context, arguments: list[bytes]) -> Reply:
     "RESET", container="slowlog", arity=2, flags=ADMINISTRATION, group=Group.SERVER,
     since="2.2.12", summary="Empties the slow log.",
     complexity="O(N) for N entries",
-    tips=["request_policy:all_nodes", "response_policy:all_succeeded"],
+    tips=ON_ALL_NODES,
 )  # fmt: skip
 def slowlog_reset(context: Context, arguments: list[bytes]) -> Reply:
     """SLOWLOG RESET."""

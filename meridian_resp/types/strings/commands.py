@@ -330,7 +330,6 @@ def mset(context: Context, arguments: list[bytes]) -> Reply:
     summary="Stores strings at several keys if none of them exists.",
     complexity="O(N) where N is the number of keys.",
     keys=[ALL_PAIRS_INSERTED], categories=["@string"], arguments=[KEY_VALUE_PAIRS],
-    tips=["request_policy:multi_shard", "response_policy:agg_min"],
     event="set",
 )  # fmt: skip
 def msetnx(context: Context, arguments: list[bytes]) -> Reply:

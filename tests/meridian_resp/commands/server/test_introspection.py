@@ -8,6 +8,7 @@ import attrs
 import hiredis
 import pytest
 
+from compat_tests.command_names import LATER_TIPS
 from meridian_resp.commands.server.introspection import (
     all_with_subcommands,
     description,
@@ -174,7 +175,8 @@ def test_description_is_that_of_redis(name: str) -> None:
     recorded = RECORDED[name]
     parts = parsed(description(as_in_7_0(SPECS[name]), 2))
     assert name == parts[0]
-    assert recorded["info"] == parts[1:8]
+    *facts, tips = recorded["info"]
+    assert [*facts, LATER_TIPS[name].split() if name in LATER_TIPS else tips] == parts[1:8]
     keys = [pairs(one) for one in parts[8]]
     found = [[one["flags"], one["begin_search"], one["find_keys"]] for one in keys]
     assert recorded["keys"] == found
