@@ -306,8 +306,13 @@ class _Parser:
 
     def _use_indexed(self, name: bytes) -> None:
         field = self._schema.fields.get(name)
-        if field is None or field.type is Type.VECTOR:
+        if field is None:
             raise CommandError(f"Property `{shown(name)}` not loaded nor in schema")
+        if field.type is Type.VECTOR:
+            raise CommandError(
+                f"ERR The vector `{shown(name)}` cannot be used here. To sort by distance, use "
+                "KNN. For its bytes in FT.AGGREGATE, use LOAD"
+            )
         self._request.indexed[name] = field
 
     # --- FT.AGGREGATE ---

@@ -97,6 +97,7 @@ def test_dialect_1_has_other_precedences(shop: Searcher, query: str, keys: str) 
         ("*", "WITHPAYLOADS", "not supported"), ("*", "DIALECT 5", "Bad arguments"),
         ("*", "SCORER HAMMING", "not supported"), ("*", "LANGUAGE german", "not supported"),
         ("*", "WHAT", "Unknown argument"), ("*", "SORTBY other", "not loaded nor in schema"),
+        ("*", "SORTBY v", "The vector `v` cannot be used here"),
         ("*", "LIMIT 0 -1", "Bad arguments"), ("*", "RETURN 5 a", "Bad arguments"),
         pytest.param("(" * 5000, "", "levels", id="nested"),
         pytest.param("-" * 5000, "", "levels", id="negated"),
