@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from meridian_resp.server.sessions import Sessions
     from meridian_resp.server.turns import Turns
     from meridian_resp.session.cluster_port import ReplicationStatus
+    from meridian_resp.session.primary_port import LinkStatus
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.runnable import Runnables
     from meridian_resp.session.slow_log import SlowLog
@@ -68,6 +69,7 @@ class StatisticsSources:
     search: Search
     saving: Saving
     slow_log: SlowLog
+    link: LinkStatus | None
     serving: ClusterServing | None
 
 
@@ -76,7 +78,10 @@ def collect_statistics(
 ) -> ServerStatistics:
     statistics = _with_functions(_with_tracking(_counters(node), node.tracking), node.functions)
     statistics = evolve(
-        statistics, indexes=node.search.count(), index_bytes=node.search.size_bytes
+        statistics,
+        indexes=node.search.count(),
+        index_bytes=node.search.size_bytes,
+        is_primary_link_down=node.link is not None and not node.link.is_up,
     )
     return _with_replication(_with_disk(statistics, node.settings.dir), node, status)
 

@@ -105,6 +105,12 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
         lambda server: server.connected_clients,
     ),
     _Server(
+        "meridian_primary_link_down",
+        _GAUGE,
+        "1 on a replica that is not connected to its primary, or that is taking a snapshot.",
+        lambda server: server.is_primary_link_down,
+    ),
+    _Server(
         "meridian_clients_max",
         _GAUGE,
         "Maximum number of client connections: maxclients, or less for lack of open files.",

@@ -651,6 +651,7 @@ class Node:
             search=self.search,
             saving=self.saving,
             slow_log=self.slow_log,
+            link=self.primary.status(),
             serving=self.serving,
         )
         return collect_statistics(sources, self.replication())

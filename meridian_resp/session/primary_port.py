@@ -47,6 +47,10 @@ class LinkStatus:
     is_announced: bool
     problem: str
 
+    @property
+    def is_up(self) -> bool:
+        return self.state is LinkState.CONNECTED
+
 
 class PrimaryPort(Protocol):
     def prepare_promotion(self) -> None:

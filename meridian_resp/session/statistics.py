@@ -136,6 +136,7 @@ class ServerStatistics:
         read_failures, last_read_failure: number of commands that failed because data could not be
             read, and the last error.
         slow_commands: number of commands recorded by SLOWLOG.
+        is_primary_link_down: this server is a replica, and does not follow its primary now.
         replicas_stale: how often a follower of this node got out of sync.
         partitions_led, partitions_without_leader, partitions_under_replicated: as far as this node
             knows; 0 without a cluster.
@@ -199,6 +200,7 @@ class ServerStatistics:
     read_failures: int = 0
     last_read_failure: str = ""
     slow_commands: int = 0
+    is_primary_link_down: bool = False
     replicas_stale: int = 0
     replicas_repaired: int = 0
     partitions_compared: int = 0

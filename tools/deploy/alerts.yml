@@ -62,6 +62,22 @@ groups:
           summary: "{{ $labels.instance }} does not reach all running nodes"
           runbook: docs/troubleshooting.md#meridianclusterdivided
 
+      - alert: MeridianDatacenterBehind
+        expr: sum by (job, datacenter) (meridian_datacenter_partitions_behind) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions have no copy in sync in {{ $labels.datacenter }}"
+          runbook: docs/troubleshooting.md#meridiandatacenterbehind
+
+      - alert: MeridianPrimaryLinkDown
+        expr: meridian_primary_link_down == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica {{ $labels.instance }} does not follow its primary"
+          runbook: docs/troubleshooting.md#meridianprimarylinkdown
+
       - alert: MeridianDiskAlmostFull
         expr: meridian_disk_free_bytes / meridian_disk_size_bytes < 0.15
         for: 5m

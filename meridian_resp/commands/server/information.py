@@ -326,7 +326,7 @@ def _replication(state: InfoState) -> Fields:
 
 
 def _link(link: LinkStatus, settings: Settings) -> Fields:
-    is_up = link.state is LinkState.CONNECTED
+    is_up = link.is_up
     is_syncing = link.state in (LinkState.SYNC, LinkState.LOADING)
     transfer: Fields = [
         ("master_sync_total_bytes", link.snapshot_bytes),

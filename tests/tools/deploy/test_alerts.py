@@ -19,10 +19,11 @@ from pathlib import Path
 import pytest
 
 from tests.harness.cluster_processes import wait_until
-from tests.harness.monitored_nodes import MonitoredNode, monitored_cluster
+from tests.harness.monitored_nodes import MonitoredNode, cluster_node, monitored_cluster
 from tests.tidy.sources import ROOT
 from tools.connection import Connection, ErrorReply
 from tools.ctl.__main__ import main as ctl
+from tools.local_cluster import form_cluster
 
 pytestmark = [
     pytest.mark.process,
@@ -235,6 +236,31 @@ def test_disk_that_fills_up(tmp_path: Path) -> None:
         other_file.unlink()
         expect([node], ended="DiskAlmostFull")
         assert node.call("SET", "key", "value") == b"OK"
+
+
+def test_replica_that_its_primary_refuses(server: MonitoredNode, tmp_path: Path) -> None:
+    with closing(MonitoredNode(tmp_path / "replica", "--masterauth", "wrong")) as replica:
+        replica.call("REPLICAOF", "127.0.0.1", server.address.port)
+        expect([replica], "PrimaryLinkDown")
+        follow_runbook("PrimaryLinkDown", replica)
+        replica.call("CONFIG", "SET", "masterauth", "")
+        expect([replica])
+
+
+@pytest.mark.extended
+def test_datacenter_that_is_down(tmp_path: Path) -> None:
+    with (
+        closing(cluster_node(tmp_path, "home", "--datacenter", "dc1")) as home,
+        closing(cluster_node(tmp_path, "remote", "--datacenter", "dc2")) as remote,
+    ):
+        form_cluster({node.address: node.gossip_port for node in (home, remote)})
+        copies = ["--server", str(home.address), "datacenter", "copies", "dc2", "1", "--wait"]
+        assert ctl(copies) == 0
+        expect([home, remote])
+        remote.close()
+        expect([home], "DatacenterBehind")
+        follow_runbook("DatacenterBehind", home, remote)
+        expect([home, remote])
 
 
 @pytest.mark.extended
