@@ -37,6 +37,7 @@ Nonce = Annotated[int, msgspec.Meta(ge=0)]
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 #: Size of the conversion caches. A cluster map contains the same few ids many times.
 _IDS_CACHED = 4096
+HOST_CHARACTERS_MAX = 255
 _HOSTS_CACHED = 4096
 _VERSION_4 = 0x4000 << 64
 _VERSION_MASK = 0xF000 << 64
@@ -75,7 +76,7 @@ def id_from_bytes(packed: bytes) -> str:
 class Endpoint(msgspec.Struct, frozen=True, array_like=True, order=True):
     """An IP address or host name, and a port."""
 
-    host: Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
+    host: Annotated[str, msgspec.Meta(min_length=1, max_length=HOST_CHARACTERS_MAX)]
     port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
     @property

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from cluster.identity import HOST_CHARACTERS_MAX
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.parameter import Change, Section, integer, memory, row, switch
 from meridian_resp.config.user_parameters import UserParameters
@@ -22,7 +23,6 @@ from meridian_resp.config.values import (
 )
 
 PORT_MAX = 65535
-_HOST_CHARACTERS_MAX = 255
 
 
 @attrs.frozen
@@ -67,7 +67,7 @@ class PrimaryType(ValueType[Primary | None]):
 def is_host(text: str) -> bool:
     """Returns whether INFO and a configuration file can show this text as one word."""
     is_plain = all(" " < one <= "~" and one not in "\"'\\" for one in text)
-    return is_plain and 0 < len(text) <= _HOST_CHARACTERS_MAX
+    return is_plain and 0 < len(text) <= HOST_CHARACTERS_MAX
 
 
 @attrs.define(eq=False, kw_only=True)

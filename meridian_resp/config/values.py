@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Generic, TypeVar
 
-from cluster.identity import parse_endpoint
+from cluster.identity import HOST_CHARACTERS_MAX, parse_endpoint
 from cluster.membership.node_metadata import ALL_ROLES, TEXT_CHARACTERS_MAX, Role
 from meridian_resp.config.errors import ValueRefusedError
 
@@ -351,7 +351,7 @@ class AddressType(TextType):
 
     def parse(self, arguments: Sequence[str], current: str) -> str:
         text = super().parse(arguments, current)
-        if text and not _is_ip_address(text) and not _HOST_NAME.fullmatch(text):
+        if text and not _is_ip_address(text) and not _is_host_name(text):
             raise ValueRefusedError("argument must be an IP address or a host name")
         return text
 
@@ -396,7 +396,12 @@ def _can_be_bound(word: str) -> bool:
     """Returns whether this is an address or a host name. Digits with dots must be IPv4."""
     if word in ("*", "::*") or _is_ip_address(word):
         return True
-    return not word.replace(".", "").isdigit() and _HOST_NAME.fullmatch(word) is not None
+    return not word.replace(".", "").isdigit() and _is_host_name(word)
+
+
+def _is_host_name(text: str) -> bool:
+    """Nodes cannot decode a cluster map or a journal with a longer name."""
+    return len(text) <= HOST_CHARACTERS_MAX and _HOST_NAME.fullmatch(text) is not None
 
 
 def _is_ip_address(text: str) -> bool:
@@ -404,7 +409,8 @@ def _is_ip_address(text: str) -> bool:
         ipaddress.ip_address(text)
     except ValueError:
         return False
-    return True
+    # `ipaddress` accepts any text as the zone of an IPv6 address.
+    return len(text) <= HOST_CHARACTERS_MAX and _PRINTABLE.fullmatch(text) is not None
 
 
 class EndpointsType(ValueType[tuple[str, ...]]):

@@ -8,6 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from cluster.encoding import decode, encode
+from cluster.identity import Endpoint
 from cluster.membership.node_metadata import ALL_ROLES, Role
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.errors import ValueRefusedError
@@ -311,7 +313,7 @@ def test_names_are_short_and_plain(text: str) -> None:
         NameType("NAME").parse([text], "")
 
 
-@pytest.mark.parametrize("text", ["", "10.0.0.1", "::1", "db1.example.org"])
+@pytest.mark.parametrize("text", ["", "10.0.0.1", "::1", "fe80::1%eth0.5", "db1.example.org"])
 def test_addresses_are_taken_as_they_are(text: str) -> None:
     assert AddressType("ADDRESS").parse([text], "") == text
 
@@ -320,6 +322,16 @@ def test_addresses_are_taken_as_they_are(text: str) -> None:
 def test_an_address_has_no_port(text: str) -> None:
     with pytest.raises(ValueRefusedError):
         AddressType("ADDRESS").parse([text], "")
+
+
+@pytest.mark.parametrize("text", ["x" * 256, "::1%" + "x" * 252, "::1%\udcff", "::1%a\r\nb"])
+def test_an_address_fits_in_the_cluster_map_and_on_a_line(text: str) -> None:
+    longest = Endpoint(AddressType("ADDRESS").parse(["x" * 255], ""), 1)
+    assert decode(encode(longest), Endpoint) == longest
+    with pytest.raises(ValueRefusedError):
+        AddressType("ADDRESS").parse([text], "")
+    with pytest.raises(ValueRefusedError):
+        AddressesType().parse([text], ())
 
 
 SAVE_POINTS = st.builds(SavePoint, st.integers(1, 10**9), st.integers(0, 10**9))
