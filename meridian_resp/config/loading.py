@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import combinations
 from pathlib import Path
 
@@ -87,6 +89,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     settings.record_provenances(applied.provenances)
     settings.cluster_enabled |= bool(settings.workers)
     problems = problems or _load_acl_file(settings) or broken_relations(settings)
+    problems += _paths_not_in_utf8(settings)
     if problems:
         raise StartError(tuple(problems))
     settings.start_warnings = _warnings(line.file, applied)
@@ -108,6 +111,20 @@ def _load_acl_file(settings: Settings) -> list[str]:
     except ValueRefusedError as error:
         return [f"aclfile is refused: {error.reason}"]
     return []
+
+
+def _paths_not_in_utf8(settings: Settings) -> list[str]:
+    """Jobs for compaction workers contain `dir`, and reports about clients contain the socket."""
+    paths = {"dir": settings.dir, "unixsocket": settings.unixsocket}
+    with suppress(FileNotFoundError):  # the current directory is deleted
+        paths["dir"] = os.path.abspath(settings.dir)
+    problems = []
+    for name, path in paths.items():
+        try:
+            path.encode()
+        except UnicodeEncodeError:
+            problems.append(f"{name} must be a path in UTF-8, not {quote(path)}")
+    return problems
 
 
 def is_toml_file(path: str) -> bool:

@@ -240,6 +240,26 @@ def test_broken_relations_are_named(parameters: Parameters, words: list[str]) ->
         assert word in problem
 
 
+@pytest.mark.parametrize("name", ["dir", "unixsocket"])
+def test_paths_in_jobs_and_reports_must_be_utf8(name: str) -> None:
+    load([f"--{name}", "/srv/café"])
+    with pytest.raises(StartError, match=f"{name} must be a path in UTF-8"):
+        load([f"--{name}", "/srv/caf\udce9"])
+
+
+def test_a_relative_dir_includes_the_current_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current = tmp_path / "caf\udce9"
+    current.mkdir()
+    monkeypatch.chdir(current)
+    load(["--dir", str(tmp_path)])
+    with pytest.raises(StartError, match=r"caf\\xe9/data"):
+        load([])
+    current.rmdir()
+    load([])  # the server reports that it cannot create the directory
+
+
 def test_cluster_enabled_alone_is_enough_on_loopback() -> None:
     assert broken_relations(member()) == []
 
