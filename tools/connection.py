@@ -72,7 +72,10 @@ def encode_request(*arguments: bytes | str | int) -> bytes:
     """Returns a request as an array of bulk strings."""
     parts = [b"*%d\r\n" % len(arguments)]
     for argument in arguments:
-        data = argument if isinstance(argument, bytes) else str(argument).encode()
+        if isinstance(argument, bytes):
+            data = argument
+        else:  # the command line and the environment can have bytes that are not UTF-8
+            data = str(argument).encode("utf-8", "surrogateescape")
         parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
     return b"".join(parts)
 

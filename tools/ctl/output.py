@@ -54,6 +54,7 @@ def print_lines(lines: Iterable[Line], *, is_json: bool) -> None:
     try:
         for line in lines:
             text = line.as_json() if is_json else line.text
+            text = text.encode(errors="backslashreplace").decode()  # from arguments or file names
             if line.is_progress and is_terminal:
                 print(erase + text[: shutil.get_terminal_size().columns - 1], end="", flush=True)
                 erase = _ERASE_LINE

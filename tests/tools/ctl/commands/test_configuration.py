@@ -61,6 +61,15 @@ def test_parameter_is_changed(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "maxclients = 20000\n"
 
 
+def test_arguments_can_have_any_bytes(capsys: pytest.CaptureFixture[str]) -> None:
+    parameters = Parameters()
+    with answering_server(parameters.answering) as server:
+        general = ["--server", str(server.address), "--password", "caf\udce9"]
+        assert main([*general, "config", "set", "maxclients", "\udcff"]) == 0
+    assert parameters.values[b"maxclients"] == b"\xff"
+    assert capsys.readouterr().out == "maxclients = \\udcff\n"
+
+
 def test_refusal_is_shown_in_the_servers_words(capsys: pytest.CaptureFixture[str]) -> None:
     with answering_server(Parameters().answering) as server:
         assert main(["--server", str(server.address), "config", "set", "nope", "1"]) == 1
