@@ -223,7 +223,10 @@ def open_socket(address: Address, timeout_s: float) -> socket.socket:
             channel.close()
             raise
         return channel
-    channel = socket.create_connection((address.host, address.port), timeout_s)
+    try:
+        channel = socket.create_connection((address.host, address.port), timeout_s)
+    except UnicodeError:  # a part between two dots is empty or too long
+        raise OSError("the host name is invalid") from None
     channel.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return channel
 

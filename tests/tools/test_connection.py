@@ -90,6 +90,11 @@ def test_no_server_is_reported_with_its_address() -> None:
         Connection(address)
 
 
+def test_an_invalid_host_name_is_reported() -> None:
+    with pytest.raises(ConnectionLost, match="the host name is invalid"):
+        Connection(Address("db1..example", 1))
+
+
 def test_other_protocol_is_reported() -> None:
     with (
         answering_server(lambda command: b"HTTP/1.1 400\r\n") as server,
