@@ -16,7 +16,8 @@ class BootstrapOptions:
             claims. Nodes that do not answer are left out.
         prepare_timeout_s: the proposer aborts unless all members have prepared by then.
         resend_s: interval between repeated messages of the proposer.
-        incomplete_s: how long a participant refuses proposals that omit a node it knows.
+        incomplete_s: how long a participant refuses proposals that omit a node it knows, and how
+            long a proposer waits for nodes that take part in another proposal.
         query_s: interval between queries about an open proposal.
         abort_s: a participant aborts when the proposer has been dead for this long.
         form_timeout_s: timeout of a `Form` request.

@@ -55,7 +55,7 @@ class Proposer:
         self._unprepared: set[NodeId] = set()
         self._ends_at = self._resend_at = 0.0
         self._failures = 0
-        self._retry_at = float("-inf")
+        self._retry_at = self._postponed_since = float("-inf")
         #: Nodes that did not answer a prepare, and until when they are left out.
         self._skipped: dict[NodeId, float] = {}
         #: Deadlines of `Form` requests by id.
@@ -222,6 +222,10 @@ class Proposer:
 
     def _prepare(self) -> None:
         state = self._state
+        if self._must_postpone():
+            self.withdraw()
+            self._retry_at = state.now + state.options.resend_s
+            return
         self._asked = {
             node: state.live.get(node) or self._asked[node]
             for node, reply in self._replies.items()
@@ -240,6 +244,19 @@ class Proposer:
             self._commit(self._compose(()))
         else:
             self._fail("no other node can take part")
+
+    def _must_postpone(self) -> bool:
+        """Returns whether to wait for a cluster that other nodes are forming.
+
+        Gossip shows that cluster only after its first election. The wait is limited, because the
+        cluster may never form.
+        """
+        state = self._state
+        if self._requests or not any(reply.is_bound for reply in self._replies.values()):
+            return False
+        if state.now - self._postponed_since >= state.options.abort_s:
+            self._postponed_since = state.now
+        return state.now - self._postponed_since < state.options.incomplete_s
 
     def _send(self) -> None:
         """Sends the message of the current phase to the nodes that have not answered it."""

@@ -102,3 +102,15 @@ def test_a_request_does_not_wait_forever_for_a_cluster() -> None:
     world.run(1.0)
     refusal = world.refused(replica, SetReplicates(node_of(replica), node_of(master)))
     assert "no cluster yet" in refusal
+
+
+def test_nodes_that_are_met_during_the_first_election_form_no_second_cluster() -> None:
+    world = CalmWorld(5)
+    *late, first, second, third = sorted(world.machines, key=node_of)  # the lowest id proposes
+    meet = Meet((first.port.endpoint,))
+    for machine in (second, third):
+        world.must(machine, meet)
+    world.run_until(lambda: first.state.bootstrap.is_busy)
+    for machine in late:
+        world.world.ask(machine, meet)
+    world.run_until(world.is_agreed)
