@@ -107,7 +107,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_primary_link_down",
         _GAUGE,
-        "1 on a replica that is not connected to its primary, or that is taking a snapshot.",
+        "1 on a replica that is not connected to its primary, or that is loading a snapshot.",
         lambda server: server.is_primary_link_down,
     ),
     _Server(
