@@ -200,6 +200,8 @@ def _awaits_switchover(
     staying = placed.intersection(replicas_in(partition.planned, home))
     if staying == placed or not is_changing_home(current, partition):
         return False
+    if not current.is_moving(partition):
+        return False  # they vote already, and one has restarted in another datacenter
     ready = {node for node in placed if (partition.number, node) in in_sync}
     return placed.issubset(live) and not (ready and ready == staying)
 

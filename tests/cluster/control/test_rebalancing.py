@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from cluster import requests as r
+from cluster.identity import NodeId
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import MoveSlots, SetCopies, SetHome, SetMemberState, SetSetting
 from cluster.metadata.values import MemberState
@@ -28,6 +29,30 @@ def led_by(world: CalmWorld, machine: SimulatedMachine) -> int:
 def is_still(world: CalmWorld) -> bool:
     """Whether no move is under way."""
     return world.is_agreed() and not map_of(world.machines[0]).moves()
+
+
+def with_datacenters(at_home: int, remote: int, copies: int) -> CalmWorld:
+    """The machines of dc1 come first."""
+    world = CalmWorld(at_home)
+    world.meet()
+    metadata = NodeMetadata(datacenter="dc2")
+    world.meet(*[world.world.add(world.options, metadata=metadata) for _ in range(remote)])
+    world.machines = list(world.world.running())
+    if copies:
+        world.must(world.machines[0], SetCopies("dc2", copies))
+    world.run(30.0)
+    assert is_still(world)
+    return world
+
+
+def restart_in(world: CalmWorld, machine: SimulatedMachine, datacenter: str) -> None:
+    world.world.crash(machine, "kept")
+    machine.metadata = NodeMetadata(datacenter=datacenter)
+    world.world.start(machine)
+
+
+def voters_of(world: CalmWorld) -> set[frozenset[NodeId | None]]:
+    return {frozenset(p.voters) for p in map_of(world.machines[0]).partitions.values()}
 
 
 def test_a_new_member_gets_its_share_automatically() -> None:
@@ -150,6 +175,13 @@ def test_a_reshard_never_takes_slots_out_of_the_home(home: str) -> None:
         assert {current.members[node].datacenter for node in partition.voters} == {home}
         assert len(current.remote_of(partition.placements)) == 2
     assert len(current.partitions) == 128
+
+
+def test_a_voter_that_restarts_in_another_datacenter_is_replaced() -> None:
+    world = with_datacenters(4, 1, copies=1)
+    restart_in(world, world.machines[3], "dc2")
+    at_home = frozenset(machine.node for machine in world.machines[:3])
+    world.run_until(lambda: voters_of(world) == {at_home}, 60.0)
 
 
 def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
