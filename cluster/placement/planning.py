@@ -73,7 +73,7 @@ def make_cluster_plan(
         number: leader
         for number, partition in partitions.items()
         if (leader := leader_in(partition.target, current.home_datacenter)) is not None
-        if partition.is_pinned and leader in owners
+        if partition.is_pinned and leader in owners and _may_stay(current, partition, leader)
     }
     old = {number: partition.target for number, partition in partitions.items()}
     changes = []
@@ -95,6 +95,17 @@ def make_cluster_plan(
     ]
     notes += _notes(current, takers, len(pinned))
     return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), tuple(notes))
+
+
+def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> bool:
+    """Whether a pin holds. Outside the home, it costs the partition all its copies at home.
+
+    An operator can ask for that only without remote copies. A leader that restarts in another
+    datacenter is no such request.
+    """
+    name = current.members[leader].datacenter
+    is_chosen = not current.copies and leader in replicas_in(partition.target, name)
+    return name == current.home_datacenter or is_chosen
 
 
 def _without_remote_moves(current: ClusterMap, old: Placements, new: Placements) -> Placements:

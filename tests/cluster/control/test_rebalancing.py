@@ -184,6 +184,17 @@ def test_a_voter_that_restarts_in_another_datacenter_is_replaced() -> None:
     world.run_until(lambda: voters_of(world) == {at_home}, 60.0)
 
 
+@pytest.mark.parametrize("copies", [0, 1])
+def test_pinned_partitions_do_not_follow_their_leader_to_another_datacenter(copies: int) -> None:
+    world = with_datacenters(4, 1, copies)
+    asked = world.machines[0]
+    assert asked.node is not None
+    world.must(asked, MoveSlots(SlotSet.of([0]), asked.node))  # pins all partitions
+    restart_in(world, world.machines[3], "dc2")
+    at_home = frozenset(machine.node for machine in world.machines[:3])
+    world.run_until(lambda: voters_of(world) == {at_home}, 60.0)
+
+
 def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
     world = CalmWorld(3)
     world.meet()
