@@ -112,7 +112,10 @@ def _without_remote_moves(current: ClusterMap, old: Placements, new: Placements)
     """Returns only the change at home, which must not wait for another datacenter."""
     home = current.home_datacenter
     nodes = replicas_in(new, home)
-    return tuple(sorted({**dict(old), home: nodes}.items())) if nodes else old
+    lists = {**dict(old), home: nodes}
+    # The map rejects a whole plan that lists a node under its former datacenter.
+    is_valid = all(current.members[n].datacenter == name for name in lists for n in lists[name])
+    return tuple(sorted(lists.items())) if nodes and is_valid else old
 
 
 def copies_to_drop(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) -> tuple[int, ...]:

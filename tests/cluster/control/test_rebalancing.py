@@ -195,6 +195,16 @@ def test_pinned_partitions_do_not_follow_their_leader_to_another_datacenter(copi
     world.run_until(lambda: voters_of(world) == {at_home}, 60.0)
 
 
+def test_a_dead_remote_node_and_one_that_changed_its_datacenter_do_not_block_plans() -> None:
+    world = with_datacenters(3, 3, copies=1)
+    asked, _, _, dead, moved, _ = world.machines
+    world.world.crash(dead, "kept")
+    world.run(30.0)
+    restart_in(world, moved, "dc1")
+    world.run_until(lambda: any(moved.node in voters for voters in voters_of(world)), 60.0)
+    assert all(partition.replicas("dc2") for partition in map_of(asked).partitions.values())
+
+
 def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
     world = CalmWorld(3)
     world.meet()
