@@ -189,7 +189,10 @@ class Overview:
         """Returns which served partitions have fewer copies than the cluster could keep."""
         current = self._map
         storing = [m.datacenter for m in current.members.values() if m.is_storage]
-        wanted = min(current.replicas, storing.count(current.home_datacenter))
+        home = current.home_datacenter
+        if home not in storing:
+            home = min(storing, default=home)  # it has the voters; see `voters_wanted`
+        wanted = min(current.replicas, storing.count(home))
         reasons = [
             self._sentence(states, f"have only {count} of {wanted} copies in sync")
             for count in range(wanted)
@@ -202,11 +205,11 @@ class Overview:
                     f"none of {it.partitions_behind} partitions"
                 )
         if current.copies and 0 < wanted < current.replicas:
-            reasons.append(describe_few_voters(current, current.home_datacenter, wanted))
+            reasons.append(describe_few_voters(current, home, wanted))
         elif 0 < wanted < min(current.replicas, len(storing)):
             reasons.append(
                 f"keys have only {wanted} of {current.replicas} copies, because only the nodes in "
-                f"datacenter {current.home_datacenter} hold data. Add nodes with this `datacenter`"
+                f"datacenter {home} hold data. Add nodes with this `datacenter`"
             )
         return reasons
 
