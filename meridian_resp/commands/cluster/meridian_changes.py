@@ -25,7 +25,7 @@ from cluster.metadata.commands import (
 )
 from cluster.metadata.datacenters import PROTOCOL
 from cluster.metadata.loss import slots_left_empty
-from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState
+from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState, nodes_in
 from cluster.placement.planning import live_members
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
@@ -49,6 +49,7 @@ from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from cluster.identity import NodeId
+    from cluster.metadata.values import ClusterMap, MapPartition
     from meridian_resp.session.context import Context
 
 CHANGE: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_MULTI
@@ -186,7 +187,23 @@ def meridian_switchover(context: Context, arguments: list[bytes]) -> Later:
                 f"ERR partition {partition.number} has {voters} voters, but would have only "
                 f"{copies} in {name}. Add copies there first: meridian-ctl datacenter copies"
             )
+        _refuse_moved_voters(current, partition)
     return ask(context, SetHome(name))
+
+
+def _refuse_moved_voters(current: ClusterMap, partition: MapPartition) -> None:
+    """`SetHome` places the voters that are in the home there, even if they are placed elsewhere.
+
+    A map with a node twice in one partition is invalid, and other nodes refuse it.
+    """
+    home = current.home_datacenter
+    elsewhere = set(nodes_in(partition.placements)).difference(partition.replicas(home))
+    for node in current.voters_of(partition):
+        if node in elsewhere and current.members[node].datacenter == home:
+            raise CommandError(
+                f"ERR node {current.members[node].label} has changed its datacenter. Try again "
+                "when its partitions have moved, or restart it in its former datacenter"
+            )
 
 
 def _datacenter(context: Context, word: bytes) -> str:

@@ -21,6 +21,7 @@ from cluster.metadata.commands import (
     SetSetting,
     SetWeight,
     Unpin,
+    UpdateMember,
 )
 from cluster.metadata.values import MemberState
 from cluster.placement.planning import make_cluster_plan
@@ -175,6 +176,16 @@ def test_a_failover_empties_only_the_slots_that_were_named(
             trio.run(work)
     named = SlotSet.parse(consent[6:])
     assert cluster.asked == [AcceptLossOfSlots(datacenters.HOME, 14, named)] * is_accepted
+
+
+def test_a_switchover_is_not_taken_back_while_it_would_place_a_node_twice() -> None:
+    moved = UpdateMember(datacenters.capable(0, "dc2"))
+    current = run(datacenters.first_map(), SetCopies("dc2", 3), SetHome("dc2"), moved)
+    with pytest.raises(CommandError, match="has changed its datacenter"):
+        later(prepared(fake_cluster(current)), "MERIDIAN SWITCHOVER dc1")
+    cluster = fake_cluster(finish_moves(current))
+    trio.run(later(prepared(cluster), "MERIDIAN SWITCHOVER dc1").work)
+    assert cluster.asked == [SetHome("dc1")]
 
 
 def test_a_switchover_never_leaves_fewer_voters() -> None:
