@@ -19,7 +19,7 @@ from cluster.metadata.failover import awaited_members
 from cluster.metadata.loss import describe_few_voters
 from cluster.metadata.partition_changes import is_changing_home
 from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
-from cluster.placement.planning import awaited_nodes, new_voters
+from cluster.placement.planning import awaited_nodes, new_voters, voting_datacenter
 from cluster.replication.remote import extend_report
 from cluster.replication.state import NodeState
 from cluster.reports import OTHER_TROUBLES, CopiesReport, DiskReport, NodeReport, PartitionReport
@@ -189,7 +189,7 @@ class Overview:
         """Returns which served partitions have fewer copies than the cluster could keep."""
         current = self._map
         storing = [m.datacenter for m in current.members.values() if m.is_storage]
-        home = current.home_datacenter
+        home = voting_datacenter(current)
         if home not in storing:
             home = min(storing, default=home)  # it has the voters; see `voters_wanted`
         wanted = min(current.replicas, storing.count(home))

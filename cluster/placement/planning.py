@@ -9,6 +9,7 @@ may return, but gets no new ones.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
 from attrs import frozen
@@ -17,7 +18,7 @@ from cluster.identity import NodeId
 from cluster.membership.events import MemberView
 from cluster.metadata.commands import MoveSlots, PlanMoves, PlannedChange, ReplaceMember
 from cluster.metadata.partition_changes import halve, is_changing_home, splittable, started
-from cluster.metadata.spreading import spread_partitions
+from cluster.metadata.spreading import spread_partitions, would_lead
 from cluster.metadata.values import (
     ClusterMap,
     MapMember,
@@ -66,6 +67,8 @@ def make_cluster_plan(
     takers = _taking_members(current, live)
     if not takers:
         return ClusterPlan(PlanMoves((), current.epoch), ("No active member can store data.",))
+    too_small = _too_small_datacenters(current, takers)
+    takers = [member for member in takers if member.datacenter not in too_small]
     splits = () if away_from else _splits(current, len(takers))
     partitions = halve(current, splits).partitions
     owners = {member.node for member in takers if member.replicates is None}
@@ -93,8 +96,32 @@ def make_cluster_plan(
         f"Node {node} is down, so moves to it are left out. Start it, or decommission it."
         for node in sorted(awaited)
     ]
+    notes += [
+        f"Datacenter {name} gets no data, because it has too few nodes to take over from "
+        f"{voting_datacenter(current)}. Check the `datacenter` of its nodes."
+        for name in too_small
+    ]
     notes += _notes(current, takers, len(pinned))
     return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), tuple(notes))
+
+
+def voting_datacenter(current: ClusterMap) -> str:
+    """Returns the home, unless all voters have left it, as after a change of its name."""
+    home = current.home_datacenter
+    voters = {n for p in current.partitions.values() for n in voters_wanted(p.target, home)}
+    names = {current.members[node].datacenter for node in voters}
+    return home if current.copies or home in names else min(names, default=home)
+
+
+def _too_small_datacenters(current: ClusterMap, takers: Iterable[MapMember]) -> list[str]:
+    """Returns the datacenters that would take over all partitions, and keep fewer copies."""
+    voting, sizes = voting_datacenter(current), Counter(member.datacenter for member in takers)
+    return sorted(
+        name
+        for name, size in sizes.items()
+        if would_lead(name, voting, current.home_datacenter)
+        if size < min(current.replicas, sizes[voting])
+    )
 
 
 def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> bool:

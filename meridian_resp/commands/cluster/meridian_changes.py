@@ -26,7 +26,7 @@ from cluster.metadata.commands import (
 from cluster.metadata.datacenters import PROTOCOL
 from cluster.metadata.loss import slots_left_empty
 from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState, nodes_in
-from cluster.placement.planning import live_members
+from cluster.placement.planning import live_members, voting_datacenter
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
 from meridian_resp.commands.cluster import arguments as cluster_arguments
@@ -162,7 +162,14 @@ def meridian_copies(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN COPIES datacenter count."""
     refusal = f"ERR the number of copies is 0 to {REPLICAS_MAX}"
     count = bounded_integer_argument(arguments[3], 0, REPLICAS_MAX, refusal)
-    return ask(context, SetCopies(_datacenter(context, arguments[2]), count))
+    name, current = _datacenter(context, arguments[2]), map_of(context)
+    home, voting = current.home_datacenter, voting_datacenter(current)
+    if count and voting != home and not any(p.replicas(home) for p in current.partitions.values()):
+        raise CommandError(
+            f"ERR the home is still {home}, but the data is in {voting}. Move it back first; "
+            'see "Rename a datacenter" in docs/datacenters.md'
+        )
+    return ask(context, SetCopies(name, count))
 
 
 @command(

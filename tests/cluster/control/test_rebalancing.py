@@ -8,13 +8,24 @@ from attrs import evolve
 from cluster import requests as r
 from cluster.identity import NodeId
 from cluster.membership.node_metadata import NodeMetadata
-from cluster.metadata.commands import MoveSlots, SetCopies, SetHome, SetMemberState, SetSetting
+from cluster.metadata.commands import (
+    AddMember,
+    MoveSlots,
+    SetCopies,
+    SetHome,
+    SetMemberState,
+    SetSetting,
+    UpdateMember,
+)
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
+from cluster.overview import Overview
+from cluster.placement.planning import make_cluster_plan
 from cluster.reports import DiskReport, NodeReport, PartitionReport
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
+from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.sim.cluster_world import SimulatedMachine
 
 BY_HAND = ControlOptions(is_auto_rebalance=False)
@@ -237,3 +248,20 @@ def test_the_only_voter_of_the_metadata_log_hands_over_before_it_is_removed() ->
     world.must(other, SetMemberState(node, MemberState.LEAVING))
     world.run_until(lambda: node not in map_of(other).members)
     world.must(other, SetSetting("color", "red"))
+
+
+@pytest.mark.parametrize("name", ["dc1", "asia"])
+def test_a_single_new_node_does_not_take_all_data_of_a_renamed_datacenter(name: str) -> None:
+    renamed = run(first_map(3), *(UpdateMember(member(number, "east")) for number in range(3)))
+    current = finish_moves(run(renamed, make_cluster_plan(renamed, renamed.members).command))
+    current = run(current, AddMember(member(3, name)))
+    plan = make_cluster_plan(current, current.members)
+    assert plan.is_empty
+    assert f"Datacenter {name} gets no data" in plan.notes[0]
+    assert not Overview(current, current.members).degraded()
+    assert Overview(current, list(current.members)[1:]).degraded()
+
+    current = run(current, AddMember(member(4, name)), AddMember(member(5, name)))
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    voters = {frozenset(partition.voters) for partition in current.partitions.values()}
+    assert voters == {frozenset(map(node_id, (3, 4, 5)))}

@@ -188,6 +188,17 @@ def test_a_switchover_is_not_taken_back_while_it_would_place_a_node_twice() -> N
     assert cluster.asked == [SetHome("dc1")]
 
 
+def test_copies_are_refused_with_advice_after_all_nodes_have_left_the_home() -> None:
+    renamed = [UpdateMember(datacenters.capable(number, "east")) for number in range(4)]
+    current = run(datacenters.first_map(), *renamed)
+    later(prepared(fake_cluster(current)), "MERIDIAN COPIES east 3")  # nothing has moved yet
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    runner = prepared(fake_cluster(current))
+    with pytest.raises(CommandError, match=r"the home is still dc1.*Rename a datacenter"):
+        later(runner, "MERIDIAN COPIES dc2 1")
+    later(runner, "MERIDIAN COPIES dc2 0")
+
+
 def test_a_switchover_never_leaves_fewer_voters() -> None:
     """The voters are still in dc1, while dc2 is the home and has lost two of its three nodes."""
     current = run(
