@@ -106,11 +106,16 @@ def make_cluster_plan(
 
 
 def voting_datacenter(current: ClusterMap) -> str:
-    """Returns the home, unless all voters have left it, as after a change of its name."""
+    """Returns the datacenter with the most voters. With remote copies, returns the home."""
     home = current.home_datacenter
-    voters = {n for p in current.partitions.values() for n in voters_wanted(p.target, home)}
-    names = {current.members[node].datacenter for node in voters}
-    return home if current.copies or home in names else min(names, default=home)
+    if current.copies:
+        return home
+    counts = Counter(
+        current.members[node].datacenter
+        for partition in current.partitions.values()
+        for node in voters_wanted(partition.target, home)
+    )
+    return min(counts, key=lambda name: (-counts[name], name != home, name), default=home)
 
 
 def _too_small_datacenters(current: ClusterMap, takers: Iterable[MapMember]) -> list[str]:

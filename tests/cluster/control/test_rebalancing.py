@@ -265,3 +265,13 @@ def test_a_single_new_node_does_not_take_all_data_of_a_renamed_datacenter(name: 
     current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
     voters = {frozenset(partition.voters) for partition in current.partitions.values()}
     assert voters == {frozenset(map(node_id, (3, 4, 5)))}
+
+
+@pytest.mark.parametrize("name", ["dc1", "asia"])
+def test_a_voter_that_leaves_a_renamed_datacenter_does_not_take_all_data(name: str) -> None:
+    renamed = run(first_map(3), *(UpdateMember(member(number, "east")) for number in range(3)))
+    current = finish_moves(run(renamed, make_cluster_plan(renamed, renamed.members).command))
+    current = run(current, UpdateMember(member(0, name)))
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    voters = {frozenset(partition.voters) for partition in current.partitions.values()}
+    assert voters == {frozenset(map(node_id, (1, 2)))}
