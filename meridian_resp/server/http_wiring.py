@@ -21,7 +21,6 @@ from meridian_resp.server.activity import INTERVAL_S, Activity
 from meridian_resp.server.cluster_report import ClusterReport, report_of
 from meridian_resp.server.http_endpoint import HttpSources
 from meridian_resp.server.node import Node
-from meridian_resp.session.primary_port import LinkState
 
 logger = logging.getLogger("meridian")
 
@@ -144,7 +143,7 @@ class Readiness:
         node, status = self._node, self._node.replication()
         if node.cluster is None or node.serving is None or status is None:
             link = node.primary.status()
-            self._has_caught_up |= link is None or link.state is LinkState.CONNECTED
+            self._has_caught_up |= link is None or link.is_up
             return [] if self._has_caught_up else ["this replica is not linked to its primary yet"]
         replicas = node.serving.replicas
         if replicas.map is None:

@@ -34,7 +34,6 @@ from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import ONE, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Slices
-from meridian_resp.session.primary_port import LinkState
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.restored import ElementCheck, checked_value
 from storage.backups import LogPosition
@@ -136,7 +135,7 @@ def checked_slot(context: Context, arguments: list[bytes]) -> int:
 def require_current(context: Context) -> None:
     """Raises CommandError on a replica without a link."""
     link = context.server.primary.status()
-    if link is not None and link.state is not LinkState.CONNECTED:
+    if link is not None and not link.is_up:
         raise CommandError(f"NOMASTERLINK {OUTDATED_REPLICA}")
 
 
