@@ -126,7 +126,7 @@ local function caught(e)
   return type(e) == 'string' and match(e, OWN_PLACE) or e
 end
 
--- Each tail call of the past counts as a level of the stack, and the hook may be off in a handler.
+-- Lua counts each earlier tail call as a level of the stack, and the hook may be off in a handler.
 local LEVELS_MAX = 1000
 
 -- The handler of errors that a script does not catch: adds where they come from.
