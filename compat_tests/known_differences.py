@@ -50,6 +50,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "the same.",
     ),
     KnownDifference(
+        "random-key-chances",
+        "RANDOMKEY",
+        "all keys are about equally likely",
+        "keys that share their slot with many others, as with a hash tag, are less likely. Of one "
+        "slot, only the first 10,000 keys can be returned. A cluster first chooses a partition, "
+        "whatever its number of keys",
+        "The keys are on disk, in the order of their slots. Use SCAN for a fair sample.",
+    ),
+    KnownDifference(
         "keys-not-atomic",
         "KEYS while other clients write",
         "returns the keys of one moment",

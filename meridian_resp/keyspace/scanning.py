@@ -37,6 +37,9 @@ EXAMINED_MAX: Final = 10_000
 #: tick.
 SLICE_RECORDS: Final = 200
 _PREPARATIONS_MAX: Final = 400
+#: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
+#: proportional to the number of empty slots before it.
+_CANDIDATES: Final = 16
 
 
 def _slot_bytes(slot: int) -> bytes:
@@ -49,13 +52,15 @@ def _next_slot(storage_key: bytes) -> bytes | None:
     return _slot_bytes(slot) if slot < SLOT_COUNT else None
 
 
-def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int, bool]]:
+def _walk(
+    database: Database, start: bytes, stop: bytes = SYSTEM_PREFIX
+) -> Iterator[tuple[bytes, bytes, int, bool]]:
     """Yields (storage key, user key, type, exists) for every record from a storage key on.
 
     Records of other databases and tombstones are included, with an empty user key and False, so
     that the caller can limit its work.
     """
-    for part, first, end in database.parts(start, SYSTEM_PREFIX):
+    for part, first, end in database.parts(start, stop):
         if part.may_have_keys:  # do not read the records of a flushed database
             yield from _walk_part(part, first, end)
 
@@ -250,17 +255,20 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
 def _key_near(
     database: Database, rng: random.Random, slot: int, examined_max: int | None
 ) -> bytes | None:
-    """Returns a random key of the first non-empty slot from `slot` on, or None.
+    """Returns a random key of the first non-empty slots from `slot` on, or None.
 
-    Examines at most `examined_max` records.
+    The first slot follows the last one. Examines at most `examined_max` records.
     """
     current = -1
     keys: list[bytes] = []
-    walk = _walk(database, _slot_bytes(slot))
-    for storage_key, key, kind, is_alive in itertools.islice(walk, examined_max):
+    start = _slot_bytes(slot)
+    walk = itertools.chain(_walk(database, start), _walk(database, _slot_bytes(0), start))
+    records = itertools.islice(walk, examined_max)
+    for examined, (storage_key, key, kind, is_alive) in enumerate(records):
         at = storage_key[0] << 8 | storage_key[1]
-        # In a slot with very many keys, only the first ones are considered.
-        if keys and (at != current or len(keys) >= EXAMINED_MAX):
+        if keys and at != current and (len(keys) >= _CANDIDATES or examined >= SLICE_RECORDS):
+            break
+        if len(keys) >= EXAMINED_MAX:  # of a very full slot, only the first keys are considered
             break
         current = at
         if is_alive and kind != Kind.SYSTEM:

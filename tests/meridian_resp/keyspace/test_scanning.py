@@ -227,6 +227,17 @@ def test_continuous_writes_do_not_stall_a_walk() -> None:
     assert seen == [b"k"] and slices == 400
 
 
+@pytest.mark.parametrize("count", [2, 10, 100])
+def test_randomkey_returns_all_keys_about_equally_often(count: int) -> None:
+    """However close their slots are."""
+    names = [b"key%d" % number for number in range(count)]
+    _, database = filled(names)
+    rng = random.Random(1)
+    seen = Counter(random_key(database, rng) for _ in range(50 * count))
+    assert set(seen) == set(names)
+    assert 15 <= min(seen.values()) <= max(seen.values()) <= 100
+
+
 @pytest.mark.parametrize("is_paused", [False, True])
 def test_randomkey_does_not_visit_all_expired_keys_at_every_call(is_paused: bool) -> None:
     store = MemoryStore()
