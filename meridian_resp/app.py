@@ -457,6 +457,7 @@ def _listen(node: Node, settings: Settings, assignment: Assignment | None = None
     if assignment is not None:
         listeners.add(assignment.listener(is_tls=False))
         listeners.add(_with_tls(node, [assignment.listener(is_tls=True)], contexts))
+        listeners.pause()  # until the main process sends `Accept`
     elif settings.unixsocket:
         listeners.add(_listen_on_unix(settings))
     elif not opened:

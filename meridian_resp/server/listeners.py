@@ -42,6 +42,15 @@ class Listeners:
             listener.close()
         self._by_number.clear()
 
+    def pause(self) -> None:
+        """Leaves new connections in the backlog until `resume` is called."""
+        for number in self._by_number:
+            self._io.modify(number, 0)
+
+    def resume(self) -> None:
+        for number in self._by_number:
+            self._io.modify(number, READABLE)
+
     def accept(self, number: int, now_s: float) -> None:
         """Accepts connections on a ready descriptor. Does nothing if its listener is closed."""
         listener = self._by_number.get(number)

@@ -45,6 +45,13 @@ class Start(msgspec.Struct, tag=True):
     secret: bytes
 
 
+class Accept(msgspec.Struct, tag=True):
+    """Answers the first report, so it follows all changes made while the worker was starting.
+
+    The worker accepts no client before it. It might otherwise accept an old password.
+    """
+
+
 class Stop(msgspec.Struct, tag=True):
     """Asks a worker to stop. A script that exceeds `busy-reply-threshold` is undone."""
 
@@ -109,7 +116,7 @@ class Results(msgspec.Struct, tag=True):
     is_estimate: bool = False
 
 
-Message = Start | Stop | Report | Run | Result | Results
+Message = Start | Accept | Stop | Report | Run | Result | Results
 _decode: Final = msgspec.msgpack.Decoder(Message).decode
 
 

@@ -6,7 +6,7 @@ a second server share the port unnoticed.
 
 Changes of settings and users run one at a time, first on the client's worker. That worker returns
 the new settings, with which workers start from then on. So each worker either gets the command,
-or starts with its result.
+or starts with its result. A starting worker runs such commands before it accepts clients.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ from meridian_resp.server.signals import stop_on_signal
 from meridian_resp.server.supervisor import ADDRESS_VARIABLE
 from meridian_resp.workers import directories
 from meridian_resp.workers.channel import (
+    Accept,
     Channel,
     Message,
     Report,
@@ -322,6 +323,8 @@ class MainProcess:
                 worker.state = State.STOPPING
                 self._stop_wanted.set()
             case Report(state, cluster):
+                if worker.state is None:
+                    worker.channel.send(Accept())
                 if state is not worker.state:
                     self._mark(worker, is_retired=state is State.RETIRED)
                 worker.state, worker.cluster = state, cluster

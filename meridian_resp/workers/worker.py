@@ -32,6 +32,7 @@ from meridian_resp.server.io import SocketListener
 from meridian_resp.session.outcomes import Later, Outcome, Slices, WaitForKeys
 from meridian_resp.session.session import InternalSession
 from meridian_resp.workers.channel import (
+    Accept,
     Channel,
     Message,
     Report,
@@ -296,6 +297,8 @@ class Worker:
 
     def _on_message(self, nursery: trio.Nursery, message: Message) -> None:
         match message:
+            case Accept():
+                self._node.turns.run_soon(self._node.listeners.resume)  # after earlier commands
             case Stop():
                 self._must_stop = True
                 self._node.shutdown()

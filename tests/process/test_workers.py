@@ -361,6 +361,22 @@ def test_killed_processes_lose_no_writes_and_no_password(tmp_path: Path) -> None
         assert all(client.mget(acknowledged))
 
 
+def test_a_starting_worker_applies_changes_before_it_accepts_clients(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    with server.running(2, "--requirepass", "old", *PATIENT) as main, server.wire(1) as operator:
+        os.kill(killed := workers_of(main)[2], signal.SIGKILL)
+        wait_until(lambda: workers_of(main).get(2, killed) != killed, PATIENCE_S, "the restart")
+        os.kill(workers_of(main)[2], signal.SIGSTOP)
+        assert operator.ask("AUTH old") == b"+OK"
+        assert operator.ask("CONFIG SET requirepass new").startswith(b"-UNKNOWN worker-2 has")
+        os.kill(workers_of(main)[2], signal.SIGCONT)
+        first: list[Wire] = []
+        wait_until(lambda: first.append(server.wire(2)) or True, 90, "its port", pause_s=0.001)
+        with first[0] as wire:
+            assert wire.ask("AUTH old").startswith(b"-WRONGPASS")
+            assert wire.ask("AUTH new") == b"+OK"
+
+
 def _answers(client: redis.Redis, *command: str) -> bool:
     with suppress(redis.ResponseError):
         client.execute_command(*command)
