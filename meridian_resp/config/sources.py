@@ -33,7 +33,7 @@ _WIDE_ENCODINGS = {
     codecs.BOM_UTF16_BE: "UTF-16",
 }
 #: A word that begins with one of these is a rule of a user, not a name.
-_RULE_SIGNS = tuple("+-~%&<>#!(")
+RULE_SIGNS = tuple("+-~%&<>#!(")
 
 
 class Origin(enum.Enum):
@@ -276,17 +276,18 @@ def parse_toml(text: str, where: str) -> list[Assignment]:
     problems: list[str] = []
     assignments: list[Assignment] = []
     for key, value in document.items():
-        words = words_of_value(value)
-        if words is None:
+        lines = _lines_of_users(value) if key.lower() == "user" else None
+        if not lines and (words := words_of_value(value)) is not None:
+            lines = [words]
+        if not lines:
             problems.append(
                 f"{where}: {key} must be a number, a text, true, false or a list of these, not a"
                 " table or a date"
             )
             continue
         provenance = Provenance(Origin.FILE, f"{where} key {key}")
-        lines = _lines_of_users(value) if key.lower() == "user" else None
         name = key.replace("_", "-")
-        assignments += [Assignment(name, line, provenance) for line in lines or [words]]
+        assignments += [Assignment(name, line, provenance) for line in lines]
     if problems:
         raise StartError(tuple(problems))
     return assignments
@@ -314,10 +315,18 @@ def words_of_value(value: object) -> tuple[str, ...] | None:
 
 
 def _lines_of_users(value: object) -> list[tuple[str, ...]] | None:
-    """Returns the words of each text in a list of users; None if the list is one user's words."""
-    lines = [words_of_value([item]) or () for item in value] if isinstance(value, list) else []
-    are_users = all(len(line) > 1 and not line[0].startswith(_RULE_SIGNS) for line in lines)
-    return lines if are_users else None
+    """Returns the words of each item in a list of users; None if the list is one user's words.
+
+    An inner list is always one user, so its name may begin like a rule.
+    """
+    lines = []
+    for item in value if isinstance(value, list) else []:
+        is_list = isinstance(item, list)
+        line = words_of_value(item if is_list else [item]) or ()
+        if len(line) < 2 or (line[0].startswith(RULE_SIGNS) and not is_list):
+            return None
+        lines.append(line)
+    return lines
 
 
 def _word_of_scalar(value: object) -> str | None:

@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Final
 
 from meridian_resp.config.errors import ValueRefusedError
-from meridian_resp.config.sources import quote
+from meridian_resp.config.sources import RULE_SIGNS, quote
 from meridian_resp.config.users import (
     UNKNOWN_NAME,
     OpenSelectorError,
@@ -68,7 +68,8 @@ class UsersType(ValueType[Users]):
         return [[name, *value[name].rules()] for name in sorted(value, key=to_bytes)]
 
     def toml(self, value: Users) -> TomlValue:
-        return [" ".join(map(quote, line)) for line in self.lines(value)]
+        texts = {line[0]: " ".join(map(quote, line)) for line in self.lines(value)}
+        return [[text] if name.startswith(RULE_SIGNS) else text for name, text in texts.items()]
 
     def expectation(self) -> str:
         return "a name and its rules, such as: alice on >password ~cache:* +@read"

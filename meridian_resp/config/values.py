@@ -28,7 +28,7 @@ Value = TypeVar("Value")
 Member = TypeVar("Member", bound=enum.StrEnum)
 
 #: What a TOML file can contain for an option.
-TomlValue = bool | int | float | str | list[str] | list[int]
+TomlValue = bool | int | float | str | list[str] | list[int] | list[str | list[str]]
 
 UINT64_MAX = 2**64 - 1
 INT64_MAX = 2**63 - 1

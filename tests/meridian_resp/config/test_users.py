@@ -69,6 +69,21 @@ def test_rules_in_a_further_text_of_a_toml_list_are_not_a_user(tmp_path: Path) -
         loaded(tmp_path, 'user = ["alice on +@all", "-flushall -keys", "bob on"]', "a.toml")
 
 
+@pytest.mark.parametrize("sign", "+-~%&<>#!(")
+def test_a_name_that_begins_like_a_rule_is_written_to_toml(tmp_path: Path, sign: str) -> None:
+    settings = loaded(tmp_path, "", "a.toml")
+    users = {"!a": user("on +@all"), f"{sign}get": user("on -keys"), "bob": user("on +@all")}
+    settings.change_users(users)
+    rewrite(settings)
+    assert load([str(tmp_path / "a.toml")]).user == users
+
+
+@pytest.mark.parametrize("users", ['[["-a on +@all"], "-flushall -keys"]', '[[["a on"]]]', "[[]]"])
+def test_invalid_inner_lists_of_users_are_refused(tmp_path: Path, users: str) -> None:
+    with pytest.raises(StartError):
+        loaded(tmp_path, f"user = {users}", "a.toml")
+
+
 def test_config_rewrite_refuses_to_define_an_included_user_again(tmp_path: Path) -> None:
     (tmp_path / "more.conf").write_text("user bob on\n")
     settings = loaded(tmp_path, f"user alice on\ninclude {tmp_path}/more.conf\n")
