@@ -49,6 +49,7 @@ _MEMORY_UNITS = {
 }  # fmt: skip
 _DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?")
 _HOST_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9_])?")
+_LABEL_CHARACTERS_MAX = 63
 _PRINTABLE = re.compile(r"[!-~]*")
 _BIND_ADDRESSES_MAX = 16
 _PLACEHOLDER_CHARACTERS_MAX = 60
@@ -400,8 +401,7 @@ def _can_be_bound(word: str) -> bool:
 
 
 def _is_host_name(text: str) -> bool:
-    """Nodes cannot decode a cluster map or a journal with a longer name."""
-    return len(text) <= HOST_CHARACTERS_MAX and _HOST_NAME.fullmatch(text) is not None
+    return _has_valid_lengths(text) and _HOST_NAME.fullmatch(text) is not None
 
 
 def _is_ip_address(text: str) -> bool:
@@ -410,7 +410,16 @@ def _is_ip_address(text: str) -> bool:
     except ValueError:
         return False
     # `ipaddress` accepts any text as the zone of an IPv6 address.
-    return len(text) <= HOST_CHARACTERS_MAX and _PRINTABLE.fullmatch(text) is not None
+    return _has_valid_lengths(text) and _PRINTABLE.fullmatch(text) is not None
+
+
+def _has_valid_lengths(host: str) -> bool:
+    """Nodes cannot decode a cluster map or a journal with a longer host.
+
+    `getaddrinfo` raises UnicodeError, not OSError, for a label that is empty or too long.
+    """
+    has_valid_labels = all(0 < len(label) <= _LABEL_CHARACTERS_MAX for label in host.split("."))
+    return has_valid_labels and len(host) <= HOST_CHARACTERS_MAX
 
 
 class EndpointsType(ValueType[tuple[str, ...]]):

@@ -21,6 +21,8 @@ from meridian_resp.config.component_options import (
     listening_endpoint,
     storage_options,
 )
+from meridian_resp.config.errors import StartError
+from meridian_resp.config.loading import load
 from meridian_resp.config.parameters import find
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.values import IntegerType, MemoryType
@@ -227,3 +229,11 @@ def test_words_of_storage_are_known_here() -> None:
     assert {str(word) for word in choices.AppendFsync} == {it.value for it in FsyncPolicy}
     styles = {str(word) for word in choices.CompactionStyle}
     assert styles == {it.value for it in CompactionStrategy}
+
+
+@pytest.mark.parametrize("option", ["gossip-bind", "http-bind", "bind", "cluster-announce-ip"])
+@pytest.mark.parametrize("host", ["a..b", "x" * 64 + ".example", "::1%a..b"])
+def test_a_host_that_no_resolver_accepts_is_refused(option: str, host: str) -> None:
+    load([f"--{option}", "x" * 63 + ".example"])
+    with pytest.raises(StartError, match=f"--{option} must be"):
+        load([f"--{option}", host])

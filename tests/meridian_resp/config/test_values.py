@@ -324,9 +324,11 @@ def test_an_address_has_no_port(text: str) -> None:
         AddressType("ADDRESS").parse([text], "")
 
 
-@pytest.mark.parametrize("text", ["x" * 256, "::1%" + "x" * 252, "::1%\udcff", "::1%a\r\nb"])
+@pytest.mark.parametrize(
+    "text", ["x." * 127 + "xx", "::1%" + "x." * 125 + "xx", "::1%\udcff", "::1%a\r\nb"]
+)
 def test_an_address_fits_in_the_cluster_map_and_on_a_line(text: str) -> None:
-    longest = Endpoint(AddressType("ADDRESS").parse(["x" * 255], ""), 1)
+    longest = Endpoint(AddressType("ADDRESS").parse(["x." * 127 + "x"], ""), 1)
     assert decode(encode(longest), Endpoint) == longest
     with pytest.raises(ValueRefusedError):
         AddressType("ADDRESS").parse([text], "")
