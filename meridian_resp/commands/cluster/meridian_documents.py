@@ -365,7 +365,8 @@ def plan_document(
             for node in cluster_map.members
         ],
         "names": _names(cluster_map),
-        "notes": plan.notes,
+        # The notes advise changes of the map.
+        "notes": [lost] if (lost := _lost_majority(port)) else plan.notes,
     }
 
 

@@ -249,3 +249,12 @@ def test_a_node_that_is_cut_off_does_not_report_the_end_of_the_moves(
     code, lines, _ = ran(cluster, capsys, *command.split(), "--wait")
     assert code == (0 if is_healed else 1)
     assert sum("have no leader" in line for line in lines) == 1
+
+
+def test_a_plan_advises_to_decommission_only_if_the_map_can_change(capsys: Capture) -> None:
+    current = run(finish_moves(committed(JOINED)), c.SetMemberState(B, MemberState.DRAINING))
+    _, lines, _ = ran(with_metadata_voters(fake_cluster(current, D), A, C, D), capsys, "plan")
+    assert "decommission" in lines[0]
+    _, lines, _ = ran(with_metadata_voters(fake_cluster(current, C, D), A, C, D), capsys, "plan")
+    assert "until a majority is back" in lines[0]
+    assert not any("decommission" in line for line in lines)
