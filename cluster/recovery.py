@@ -54,6 +54,7 @@ from cluster.old_copies import OldCopies
 from cluster.reporting import Reporting
 from cluster.reports import COPIES_PROTOCOL, CopiesReport, NodeReport
 from cluster.requests import (
+    RESET_WITH_KEYS,
     AcceptOldCopies,
     Answer,
     Done,
@@ -67,7 +68,6 @@ _RESEND_S = 0.5
 _SEARCH_S = 5.0
 _SEARCHED_MAX = 16
 _REMOVED_ALREADY = Done("these nodes have been removed already")
-_RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containing keys"
 _MAY_BE_CUT_OFF = (
     "Make sure that these nodes are stopped. If they are only cut off, they may still accept "
     "writes, which are then lost. In that case, repair the network instead."
@@ -135,7 +135,7 @@ class Recovery:
         """Declares this node lost if it has no keys. It leaves even if no leader answers."""
         state = self._state
         if state.data.key_count():
-            state.outbox.refuse(request_id, _RESET_WITH_KEYS)
+            state.outbox.refuse(request_id, RESET_WITH_KEYS)
             return
         state.resets.append(request_id)
         if state.map is None or len(state.map.members) == 1:
@@ -263,7 +263,7 @@ class Recovery:
     def _finish_reset(self, request_id: int, answer: Answer) -> None:
         state = self._state
         if state.data.key_count():
-            answer = RequestRefused(_RESET_WITH_KEYS)
+            answer = RequestRefused(RESET_WITH_KEYS)
         if state.is_ended or isinstance(answer, Done) or answer.is_unknown:
             state.leave_cluster("it was reset")
         else:

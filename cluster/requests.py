@@ -17,6 +17,9 @@ from cluster.membership.node_metadata import ClientPorts
 from cluster.metadata.commands import ID_BITS, MapCommand
 from cluster.slots import SlotSet
 
+#: The refusal of `Reset` on a node that has a copy of any key, in the words of Redis.
+RESET_WITH_KEYS = "ERR CLUSTER RESET can't be called with master nodes containing keys"
+
 
 @frozen
 class Done:

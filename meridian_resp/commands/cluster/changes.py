@@ -61,6 +61,9 @@ SPANS: Final = Argument(
 )  # fmt: skip
 #: Offset of Redis' bus port from its client port.
 REDIS_BUS_DISTANCE: Final = 10_000
+#: CLUSTER RESET waits one second for the copies on this node to become empty.
+_RESET_RETRIES: Final = 50
+_RESET_RETRY_S: Final = 0.02
 NO_ACTION: Final = "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
 NO_FAILOVER: Final = (
     "ERR Each partition elects its leader automatically. To move leaderships, use "
@@ -435,14 +438,23 @@ def cluster_reset(context: Context, arguments: list[bytes]) -> Outcome:
     if kind not in (b"HARD", b"SOFT"):
         raise CommandError(SYNTAX)
     if any(database.count for database in context.keyspace.databases):
-        raise CommandError("ERR CLUSTER RESET can't be called with master nodes containing keys")
-    marks = context.server.slot_marks
+        raise CommandError(requests.RESET_WITH_KEYS)
+    marks, reset = context.server.slot_marks, ask(context, requests.Reset())
 
-    def settle(done: requests.Done) -> Reply:
+    async def work() -> Reply:
+        # A follower applies FLUSHALL shortly after the leader has acknowledged it.
+        for retries_left in range(_RESET_RETRIES, -1, -1):
+            try:
+                await reset.work()
+                break
+            except CommandError as refusal:
+                if refusal.text != requests.RESET_WITH_KEYS or not retries_left:
+                    raise
+            await context.server.sleep(_RESET_RETRY_S)
         marks.clear()
         return OK
 
-    return ask(context, requests.Reset(), settle)
+    return Later(work)
 
 
 @command(

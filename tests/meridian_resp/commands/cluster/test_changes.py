@@ -168,6 +168,20 @@ def test_nothing_is_flushed_or_reset_over_keys() -> None:
     assert not runner.cluster.asked
 
 
+@pytest.mark.parametrize(("delay_s", "reply"), [(0.1, OK), (5, b"-ERR CLUSTER RESET can't")])
+def test_reset_waits_briefly_for_copies_to_apply_a_flush(delay_s: float, reply: bytes) -> None:
+    runner, refusal = formed(), RequestRefused(requests.RESET_WITH_KEYS)
+    runner.cluster.answer = lambda _: refusal if sum(runner.fake.slept) < delay_s else Done()
+    assert runner.change("cluster reset").startswith(reply)
+
+
+def test_reset_is_not_repeated_after_other_refusals() -> None:
+    runner = formed()
+    runner.cluster.answer = lambda _: RequestRefused("ERR no")
+    assert runner.change("cluster reset") == b"-ERR no\r\n"
+    assert len(runner.cluster.asked) == 1
+
+
 def test_bumpepoch_says_whether_the_epoch_changed() -> None:
     runner = formed()
     assert runner.change("cluster bumpepoch") == b"+STILL 1\r\n"
