@@ -313,7 +313,6 @@ class Node:
         followed: list[tuple[tuple[str, ...], Callable[[], None]]] = [
             (("slowlog-log-slower-than", "latency-monitor-threshold"), self._take_thresholds),
             (("consistency-default",), self._take_default_level),
-            (("slowlog-max-len",), self._take_slow_log_length),
             (("cache-size-mb",), self._take_cache_size),
             (("maxmemory", "maxmemory-policy"), self._take_memory_limit),
             (("key-size-max-bytes", "transaction-size-max-bytes"), self._take_sizes),
@@ -341,9 +340,6 @@ class Node:
         for runnable in self.runnables.by_full_name.values():
             runnable.leave_level(self.conditions.default_level)
         self.conditions.set_default_level(self.settings.consistency_default.value)
-
-    def _take_slow_log_length(self) -> None:
-        self.slow_log.resize(self.settings.slowlog_max_len)
 
     def _take_cache_size(self) -> None:
         self.keyspace.cache_bytes_max = self.settings.share(self.settings.cache_size_mb << 20)

@@ -84,6 +84,8 @@ def config_set(context: Context, arguments: list[bytes]) -> Reply:
         context.settings.change(list(zip(arguments[2::2], arguments[3::2], strict=True)))
     except ChangeError as refusal:
         raise CommandError(refusal.text) from None
+    # Not in a hook: a later hook may refuse the change, and dropped entries cannot be restored.
+    context.server.slow_log.resize(context.settings.slowlog_max_len)
     return LastingReply(OK)
 
 

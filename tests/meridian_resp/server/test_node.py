@@ -9,6 +9,7 @@ import trio
 import trio.testing
 
 from meridian_resp.config.choices import AppendFsync
+from meridian_resp.config.errors import ValueRefusedError
 from tests.harness.failing_files import FailWhile
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
 
@@ -114,6 +115,21 @@ def test_settings_that_parts_take_over() -> None:
     assert node.keyspace.key_bytes_max == 9
     assert node.limits.bulk_bytes_max == 2_000_000
     assert node.reactor.waits_for_sync
+
+
+def test_only_a_successful_config_set_shortens_the_slow_log() -> None:
+    server = SimulatedServer(slowlog_log_slower_than_us=0).open()
+    client = server.connect()
+    server.ask(client, "PING", "PING", "PING", "CONFIG SET slowlog-log-slower-than -1")
+    length = server.ask(client, "SLOWLOG LEN")
+
+    def refuse() -> None:
+        raise ValueRefusedError("refused")
+
+    server.node.settings.on_change("timeout", refuse)
+    assert server.ask(client, "CONFIG SET slowlog-max-len 0 timeout 5").startswith(b"-ERR")
+    assert server.ask(client, "SLOWLOG LEN") == length
+    assert server.ask(client, "CONFIG SET slowlog-max-len 2", "SLOWLOG LEN") == b"+OK\r\n:2\r\n"
 
 
 async def test_shutdown_is_reported_to_the_caller(autojump_clock: object) -> None:
