@@ -61,7 +61,7 @@ class Expiry:
         keyspace.expiry_index.ask_for_sweep()
         #: Set by DEBUG SET-ACTIVE-EXPIRE.
         self.is_active = True
-        #: Seconds spent in cycles since the start.
+        #: Seconds spent in cycles since the start or CONFIG RESETSTAT.
         self.spent_s = 0.0
         self._has_more = True
         self._next_at_s = 0.0

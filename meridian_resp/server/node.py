@@ -663,6 +663,7 @@ class Node:
         self.registry.accepted_count = self.registry.rejected_count = 0
         self.turns.input_bytes = self.output.total_bytes = 0
         self.keyspace.counters.reset()
+        self.expiry.spent_s = 0.0
         self.redis_replicas.reset_statistics()
 
     async def flush_storage(self) -> None:

@@ -159,11 +159,13 @@ def test_statistics_are_reset() -> None:
     before = server.node.statistics()
     assert before.commands_processed == 3
     assert (before.keyspace_hits, before.keyspace_misses) == (1, 1)
+    server.node.expiry.spent_s = 1.0
     server.ask(client, "CONFIG RESETSTAT")
     after = server.node.statistics()
     assert after.keyspace_hits == after.keyspace_misses == after.connections_accepted == 0
     assert not after.errors_by_code
     assert after.commands_processed <= 1
+    assert b"expire_cycle_cpu_milliseconds:0\r" in server.ask(client, "INFO stats")
 
 
 async def test_draining(autojump_clock: object) -> None:
