@@ -18,7 +18,7 @@ from cluster.identity import NodeId
 from cluster.metadata.failover import awaited_members
 from cluster.metadata.loss import describe_few_voters
 from cluster.metadata.partition_changes import is_changing_home
-from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
+from cluster.metadata.values import ClusterMap, MapPartition, leading_datacenter, voters_wanted
 from cluster.placement.planning import awaited_nodes, new_voters, voting_datacenter
 from cluster.replication.remote import extend_report
 from cluster.replication.state import NodeState
@@ -144,6 +144,33 @@ def _lags(reports: Collection[NodeReport]) -> dict[tuple[int, NodeId], int]:
     return {(copy.number, copy.node): copy.lag_ms for copy in remote}
 
 
+def _kept_copies(current: ClusterMap) -> list[str]:
+    """Returns why copies stay on nodes that a plan would empty (placement/keeping.py)."""
+    placed: set[tuple[str, NodeId]] = set()
+    voting = set()
+    for partition in current.partitions.values():
+        target, remote = partition.target, current.remote_of(partition.target)
+        here = leading_datacenter(target, current.home_datacenter)
+        voting.add(here)
+        placed.update((name, n) for name, it in target for n in it if name == here or n in remote)
+    sentences = [
+        f"node {member.label} is in datacenter {member.datacenter}, but keeps copies for {name} "
+        f"until a plan can replace them. Restart it in {name}, add nodes there, or drain it; or "
+        'see "Rename a datacenter" in docs/datacenters.md'
+        for name, node in sorted(placed)
+        if (member := current.members[node]).datacenter != name
+    ]
+    for name in sorted(voting):
+        local = [m for m in current.members.values() if m.datacenter == name]
+        if any(m.is_storage for m in local) and not any(m.is_taking for m in local):
+            advice = "switch over" if current.copies else "give another datacenter as many"
+            sentences.append(
+                f"all nodes in datacenter {name} are drained or leaving, but keep their copies. "
+                f"Activate or add nodes there, or {advice}"
+            )
+    return sentences
+
+
 class Overview:
     """Combines a map with the live members and their reports.
 
@@ -192,7 +219,10 @@ class Overview:
         home = voting_datacenter(current)
         if home not in storing:
             home = min(storing, default=home)  # it has the voters; see `voters_wanted`
-        wanted = min(current.replicas, storing.count(home))
+        kept = _kept_copies(current)
+        # Nodes that have left a datacenter may still vote, so its size then says nothing.
+        voting = min(len(state.wanted) for state in self.partitions) if kept else 0
+        wanted = min(current.replicas, max(voting, storing.count(home)))
         reasons = [
             self._sentence(states, f"have only {count} of {wanted} copies in sync")
             for count in range(wanted)
@@ -211,7 +241,7 @@ class Overview:
                 f"keys have only {wanted} of {current.replicas} copies, because only the nodes in "
                 f"datacenter {home} hold data. Add nodes with this `datacenter`"
             )
-        return reasons
+        return reasons + kept
 
     def disk_troubles(self) -> list[str]:
         """Returns a sentence for each node whose disk is full, too slow or failing."""

@@ -116,6 +116,11 @@ class MapMember(Value, frozen=True):
         """Whether it stores data at all."""
         return Role.STORAGE in self.roles
 
+    @property
+    def is_taking(self) -> bool:
+        """Whether it may be given data. Plans empty all other members."""
+        return self.is_storage and self.state is MemberState.ACTIVE
+
     def with_metadata_of(self, other: MapMember) -> MapMember:
         """Returns this member with the fields that the node announces taken from `other`."""
         assert self.node == other.node, (self.node, other.node)
@@ -151,6 +156,12 @@ def leader_in(placements: Placements, home_datacenter: str) -> NodeId | None:
 def voters_wanted(placements: Placements, home_datacenter: str) -> Replicas:
     """Returns the replicas of the home datacenter or, if it has none, of the first by name."""
     return replicas_in(placements, home_datacenter) or (placements[0][1] if placements else ())
+
+
+def leading_datacenter(placements: Placements, home_datacenter: str) -> str:
+    """Returns the datacenter under which `voters_wanted` are placed."""
+    is_away = placements and not replicas_in(placements, home_datacenter)
+    return placements[0][0] if is_away else home_datacenter
 
 
 def nodes_in(placements: Placements) -> Replicas:

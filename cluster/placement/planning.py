@@ -18,18 +18,18 @@ from cluster.identity import NodeId
 from cluster.membership.events import MemberView
 from cluster.metadata.commands import MoveSlots, PlanMoves, PlannedChange, ReplaceMember
 from cluster.metadata.partition_changes import halve, is_changing_home, splittable, started
-from cluster.metadata.spreading import spread_partitions, would_lead
+from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
     MapMember,
     MapPartition,
-    MemberState,
     Placements,
     leader_in,
     nodes_in,
     replicas_in,
     voters_wanted,
 )
+from cluster.placement.keeping import keeping_copies
 from cluster.placement.planner import partitions_wanted
 from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SLOT_COUNT, SlotSet
@@ -67,8 +67,6 @@ def make_cluster_plan(
     takers = _taking_members(current, live)
     if not takers:
         return ClusterPlan(PlanMoves((), current.epoch), ("No active member can store data.",))
-    too_small = _too_small_datacenters(current, takers)
-    takers = [member for member in takers if member.datacenter not in too_small]
     splits = () if away_from else _splits(current, len(takers))
     partitions = halve(current, splits).partitions
     owners = {member.node for member in takers if member.replicates is None}
@@ -79,10 +77,17 @@ def make_cluster_plan(
         if partition.is_pinned and leader in owners and _may_stay(current, partition, leader)
     }
     old = {number: partition.target for number, partition in partitions.items()}
-    changes = []
+    changes, waiting = [], 0
     awaited: set[NodeId] = set()
-    for number, new in spread_partitions(current, takers, old=old, pinned=pinned).items():
-        if new == old[number] or (away_from and away_from not in nodes_in(old[number])):
+    too_small: set[str] = set()
+    for number, spread in spread_partitions(current, takers, old=old, pinned=pinned).items():
+        if spread == old[number] or (away_from and away_from not in nodes_in(old[number])):
+            continue
+        if (new := keeping_copies(current, old[number], spread)) is None:
+            waiting += 1
+            continue
+        too_small |= dict(spread).keys() - dict(new).keys()
+        if new == old[number]:
             continue
         down = set(nodes_in(new)).difference(partitions[number].nodes(), live)
         awaited |= down
@@ -92,17 +97,8 @@ def make_cluster_plan(
             possible = _without_remote_moves(current, old[number], new)
             if possible != old[number]:
                 changes.append(PlannedChange(number, possible))
-    notes = [
-        f"Node {node} is down, so moves to it are left out. Start it, or decommission it."
-        for node in sorted(awaited)
-    ]
-    notes += [
-        f"Datacenter {name} gets no data, because it has too few nodes to take over from "
-        f"{voting_datacenter(current)}. Check the `datacenter` of its nodes."
-        for name in too_small
-    ]
-    notes += _notes(current, takers, len(pinned))
-    return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), tuple(notes))
+    notes = (*_obstacles(awaited, too_small, waiting), *_notes(current, takers, len(pinned)))
+    return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), notes)
 
 
 def voting_datacenter(current: ClusterMap) -> str:
@@ -116,17 +112,6 @@ def voting_datacenter(current: ClusterMap) -> str:
         for node in voters_wanted(partition.target, home)
     )
     return min(counts, key=lambda name: (-counts[name], name != home, name), default=home)
-
-
-def _too_small_datacenters(current: ClusterMap, takers: Iterable[MapMember]) -> list[str]:
-    """Returns the datacenters that would take over all partitions, and keep fewer copies."""
-    voting, sizes = voting_datacenter(current), Counter(member.datacenter for member in takers)
-    return sorted(
-        name
-        for name, size in sizes.items()
-        if would_lead(name, voting, current.home_datacenter)
-        if size < min(current.replicas, sizes[voting])
-    )
 
 
 def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> bool:
@@ -308,8 +293,7 @@ def _taking_members(current: ClusterMap, live: Collection[NodeId]) -> list[MapMe
     return [
         member
         for node, member in current.members.items()
-        if member.state is MemberState.ACTIVE and member.is_storage
-        if node in live or current.partitions_with(node)
+        if member.is_taking and (node in live or current.partitions_with(node))
     ]
 
 
@@ -319,6 +303,21 @@ def _splits(current: ClusterMap, node_count: int) -> tuple[int, ...]:
     missing = partitions_wanted(node_count) * assigned // SLOT_COUNT - len(current.partitions)
     largest = sorted(current.partitions, key=lambda n: -len(current.partitions[n].slots))
     return tuple(sorted(splittable(current).intersection(largest[: max(0, missing)])))
+
+
+def _obstacles(awaited: Iterable[NodeId], too_small: Iterable[str], waiting: int) -> Iterable[str]:
+    for node in sorted(awaited):
+        yield f"Node {node} is down, so moves to it are left out. Start it, or decommission it."
+    for name in sorted(too_small):
+        yield (
+            f"Datacenter {name} gets no data, because it has too few nodes to take over. "
+            "Check the `datacenter` of its nodes."
+        )
+    if waiting:
+        yield (
+            f"{waiting} partitions wait, because a move would leave them with fewer copies. "
+            "meridian-ctl status names the cause."
+        )
 
 
 def _notes(current: ClusterMap, takers: Collection[MapMember], pinned: int) -> Iterable[str]:

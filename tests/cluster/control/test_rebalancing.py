@@ -274,4 +274,4 @@ def test_a_voter_that_leaves_a_renamed_datacenter_does_not_take_all_data(name: s
     current = run(current, UpdateMember(member(0, name)))
     current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
     voters = {frozenset(partition.voters) for partition in current.partitions.values()}
-    assert voters == {frozenset(map(node_id, (1, 2)))}
+    assert voters == {frozenset(map(node_id, (0, 1, 2)))}

@@ -1,0 +1,107 @@
+"""Plans keep the copies of a partition, unless the operator has asked for fewer."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.metadata import commands as c
+from cluster.metadata.initial_map import initial_map
+from cluster.metadata.values import ClusterMap, MemberState
+from cluster.overview import Overview
+from cluster.placement.planning import make_cluster_plan
+from tests.cluster.metadata.maps import finish_moves, initial_of, node_id, run
+from tests.cluster.metadata.test_datacenters import capable
+
+
+def settled(current: ClusterMap, *commands: c.MapCommand) -> ClusterMap:
+    """Applies the commands, and carries out two plans."""
+    current = run(current, *commands)
+    for _ in range(2):
+        current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+        current = run(current, c.DropCopies(tuple(current.partitions), current.epoch))
+    return current
+
+
+def cluster_with(*others: str) -> ClusterMap:
+    """Nodes 0 to 2 are in the home dc1, and the next ones in these datacenters."""
+    first = initial_map(initial_of([capable(number) for number in range(3)]))
+    few = replace(first, partitions={n: p for n, p in first.partitions.items() if n < 8})
+    return settled(few, *(c.AddMember(capable(n, name)) for n, name in enumerate(others, 3)))
+
+
+def restart(number: int, datacenter: str) -> c.MapCommand:
+    return c.UpdateMember(capable(number, datacenter))
+
+
+def drain(number: int) -> c.MapCommand:
+    return c.SetMemberState(node_id(number), MemberState.DRAINING)
+
+
+def has_voters(current: ClusterMap, *numbers: int) -> bool:
+    return all(set(p.voters) == set(map(node_id, numbers)) for p in current.partitions.values())
+
+
+def remote_counts(current: ClusterMap) -> set[int]:
+    return {len(current.remote_of(p.placements)) for p in current.partitions.values()}
+
+
+def warnings(current: ClusterMap) -> list[str]:
+    return Overview(current, current.members).degraded()
+
+
+@pytest.mark.parametrize("others", [(), ("dc2",)])
+def test_a_rolling_rename_keeps_all_voters(others: tuple[str, ...]) -> None:
+    current = cluster_with(*others)
+    for name in ("east", "asia", "dc1"):
+        for number in range(3):
+            current = settled(current, restart(number, name))
+            assert has_voters(current, 0, 1, 2)
+        assert not warnings(current)
+
+
+@pytest.mark.parametrize("copies", [1, 3])
+@pytest.mark.parametrize("name", ["asia", "east"])
+def test_renaming_the_home_keeps_voters_and_remote_copies(name: str, copies: int) -> None:
+    current = settled(cluster_with("dc2", "dc2", "dc2"), c.SetCopies("dc2", copies))
+    for number in range(3):
+        current = settled(current, restart(number, name))
+        assert has_voters(current, 0, 1, 2) and remote_counts(current) == {copies}
+    steps = c.SetCopies("dc2", 0), c.SetCopies(name, 3)
+    current = settled(settled(current, *steps), c.SetHome(name))
+    assert has_voters(current, 0, 1, 2) and not warnings(current)
+
+
+def test_a_voter_in_another_datacenter_is_reported_until_it_is_drained_or_replaced() -> None:
+    current = settled(cluster_with("dc2", "dc2", "dc2"), restart(0, "dc2"))
+    assert has_voters(current, 0, 1, 2)
+    assert "8 partitions wait" in make_cluster_plan(current, current.members).notes[0]
+    [warning] = warnings(current)
+    assert "is in datacenter dc2, but keeps copies for dc1" in warning
+    assert "only 2 of 3 copies in sync" in Overview(current, [*current.members][1:]).degraded()[0]
+    assert has_voters(settled(current, drain(0)), 1, 2)
+    assert has_voters(settled(current, c.AddMember(capable(6))), 1, 2, 6)
+
+
+def test_a_drain_does_not_move_the_data_to_a_smaller_datacenter() -> None:
+    current = settled(cluster_with(), *(restart(number, "east") for number in range(3)))
+    current = settled(current, c.AddMember(capable(3)), c.AddMember(capable(4)), drain(0))
+    assert has_voters(current, 1, 2)
+    assert has_voters(settled(current, c.SetMemberState(node_id(0), MemberState.ACTIVE)), 0, 1, 2)
+
+
+def test_an_emptied_home_hands_over_only_to_a_datacenter_that_keeps_all_copies() -> None:
+    current = settled(cluster_with("dc2"), *map(drain, range(3)))
+    assert has_voters(current, 0, 1, 2)
+    assert "all nodes in datacenter dc1 are drained" in warnings(current)[0]
+    current = settled(current, *(c.AddMember(capable(number, "dc3")) for number in (4, 5, 6)))
+    assert has_voters(current, 4, 5, 6)
+
+
+def test_a_remote_copy_is_dropped_only_on_request() -> None:
+    current = settled(settled(cluster_with("dc2"), c.SetCopies("dc2", 1)), restart(3, "dc1"))
+    assert remote_counts(current) == {1}
+    assert "keeps copies for dc2" in warnings(current)[0]
+    for request in (drain(3), c.SetCopies("dc2", 0)):
+        after = settled(current, request)
+        assert remote_counts(after) == {0} and not warnings(after)
