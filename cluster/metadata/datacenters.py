@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from cluster.metadata.commands import DropCopies, SetCopies, SetHome
 from cluster.metadata.partition_changes import (
+    CHECKING_PROTOCOL,
     is_changing_home,
     started,
     with_partitions,
@@ -25,6 +26,7 @@ from cluster.metadata.values import (
     ClusterMap,
     MapPartition,
     Placements,
+    nodes_in,
     replicas_in,
 )
 from cluster.slots import SlotSet
@@ -98,6 +100,8 @@ def set_home(current: ClusterMap, command: SetHome) -> ClusterMap:
             set(there) == set(replicas_in(partition.target, name)),
             f"the copies in {name} are moving; try again when the moves have finished",
         )
+    if current.protocol >= CHECKING_PROTOCOL:
+        check_voters(current, name)
     if current.protocol >= FENCING_PROTOCOL:
         # These groups may have changed their voters without a report, or may still do so.
         unfinished = [p.slots for p in current.partitions.values() if is_changing_home(current, p)]
@@ -107,6 +111,29 @@ def set_home(current: ClusterMap, command: SetHome) -> ClusterMap:
         kept = [_with_leaving_voters(current, p) for p in current.partitions.values()]
         current = with_partitions(current, *kept)
     return with_home(current, name)
+
+
+def check_voters(current: ClusterMap, name: str) -> None:
+    """Rejects a switchover that would leave fewer voters, or place a node twice.
+
+    During another switchover, the voters can be more than those placed at home. And a voter that
+    has restarted in the home may be placed elsewhere, so `_with_leaving_voters` would repeat it.
+    """
+    home = current.home_datacenter
+    for partition in current.partitions.values():
+        voters, copies = current.voters_of(partition), len(partition.replicas(name))
+        require(
+            copies >= min(len(voters), current.replicas),
+            f"partition {partition.number} has {len(voters)} voters, but would have only "
+            f"{copies} in {name}. Add copies there first: meridian-ctl datacenter copies",
+        )
+        elsewhere = set(nodes_in(partition.placements)).difference(partition.replicas(home))
+        for member in (current.members[node] for node in voters if node in elsewhere):
+            require(
+                member.datacenter != home,
+                f"node {member.label} has changed its datacenter. Try again when its partitions "
+                "have moved, or restart it in its former datacenter",
+            )
 
 
 def _with_leaving_voters(current: ClusterMap, partition: MapPartition) -> MapPartition:

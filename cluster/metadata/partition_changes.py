@@ -31,13 +31,18 @@ from cluster.metadata.values import (
     MemberState,
     Placements,
     leader_in,
+    leading_datacenter,
     nodes_in,
+    replicas_in,
     voters_wanted,
     without_nodes,
 )
 from cluster.placement.planner import PARTITIONS_MIN
 from cluster.slots import SLOT_COUNT, SlotSet
 
+#: The first protocol version in which the map checks that wanted owners and switchovers keep the
+#: voters of each partition.
+CHECKING_PROTOCOL = 12
 _SLOTS_PER_PARTITION = SLOT_COUNT // PARTITIONS_MIN
 
 
@@ -254,6 +259,12 @@ def assign_slots(current: ClusterMap, command: commands.AssignSlots) -> ClusterM
 
 def move_slots(current: ClusterMap, command: commands.MoveSlots) -> ClusterMap:
     _check_owner(current, command.node)
+    owner = current.members[command.node]
+    for partition in current.partitions.values():
+        require(
+            _may_lead(current, partition, owner) or not partition.slots & command.slots,
+            f"Target node is in datacenter {owner.datacenter}, so the slots would lose copies",
+        )
     # Pin all partitions. Otherwise the next plan would restore the former balance with other
     # slots, and a node that was emptied for `redis-cli --cluster del-node` would fill up again.
     pinned = [replace(p, is_pinned=True) for p in current.partitions.values() if not p.is_pinned]
@@ -265,12 +276,9 @@ def apply_wanted_owners(current: ClusterMap, command: commands.ApplyWantedOwners
     """Splits off the slots that have a wanted owner, and queues their moves.
 
     Slots of partitions that cannot be split now keep their wanted owner for a later attempt.
+    Slots stay where they are if their wanted owner may no longer lead them.
     """
-    wanted = {
-        node: slots
-        for node, slots in current.wanted_owners.items()
-        if current.members[node].is_storage and current.members[node].state is MemberState.ACTIVE
-    }
+    wanted = {n: it for n, it in current.wanted_owners.items() if current.members[n].is_taking}
     allowed, unassigned, postponed = splittable(current), current.unassigned_slots(), SlotSet()
     for partition in list(current.partitions.values()):
         owner = leader_in(partition.target, current.home_datacenter)
@@ -278,6 +286,7 @@ def apply_wanted_owners(current: ClusterMap, command: commands.ApplyWantedOwners
             node: common
             for node, slots in wanted.items()
             if node != owner and (common := slots & partition.slots)
+            if _may_lead(current, partition, current.members[node])
         }
         if not parts:
             continue
@@ -291,7 +300,8 @@ def apply_wanted_owners(current: ClusterMap, command: commands.ApplyWantedOwners
             changed[place] = _led_by(current, changed[place], current.members[node])
         current = with_partitions(current, *changed)
     for node, slots in wanted.items():
-        current = _with_assigned(current, slots & unassigned, node)
+        is_ignored = current.protocol >= CHECKING_PROTOCOL and _is_remote(current, node)
+        current = _with_assigned(current, slots & unassigned, None if is_ignored else node)
     left = {node: rest for node, slots in wanted.items() if (rest := slots & postponed)}
     return replace(current, wanted_owners=left)
 
@@ -305,8 +315,26 @@ def unpin(current: ClusterMap, command: commands.Unpin) -> ClusterMap:
 def _check_owner(current: ClusterMap, node: NodeId) -> None:
     member, home = taking_member(current, node), current.home_datacenter
     require(member.replicates is None, "Target node is not a master")
-    is_at_home = member.datacenter == home or not current.copies
-    require(is_at_home, f"Target node is not in the home datacenter {home}")
+    require(not _is_remote(current, node), f"Target node is not in the home datacenter {home}")
+
+
+def _is_remote(current: ClusterMap, node: NodeId) -> bool:
+    return current.members[node].datacenter != current.home_datacenter and bool(current.copies)
+
+
+def _may_lead(current: ClusterMap, partition: MapPartition, owner: MapMember) -> bool:
+    """Whether the partition would keep its number of voters, and its remote copies."""
+    if current.protocol < CHECKING_PROTOCOL:
+        return True
+    if _is_remote(current, owner.node) or owner.node in current.remote_of(partition.target):
+        return False
+    here = leading_datacenter(partition.target, current.home_datacenter)
+    needed = min(current.replicas, len(replicas_in(partition.target, here)))
+    return owner.datacenter == here or len(_takers_in(current, owner.datacenter)) >= needed
+
+
+def _takers_in(current: ClusterMap, datacenter: str) -> list[NodeId]:
+    return [n for n, m in current.members.items() if m.is_taking and m.datacenter == datacenter]
 
 
 def _with_wanted_owner(current: ClusterMap, slots: SlotSet, node: NodeId) -> ClusterMap:
@@ -315,7 +343,7 @@ def _with_wanted_owner(current: ClusterMap, slots: SlotSet, node: NodeId) -> Clu
     return replace(current, wanted_owners=wanted)
 
 
-def _with_assigned(current: ClusterMap, slots: SlotSet, owner: NodeId) -> ClusterMap:
+def _with_assigned(current: ClusterMap, slots: SlotSet, owner: NodeId | None) -> ClusterMap:
     count = -(-len(slots) // _SLOTS_PER_PARTITION)
     return with_empty_partitions(current, slots.pieces(count), owner)
 
@@ -329,5 +357,11 @@ def _led_by(current: ClusterMap, partition: MapPartition, owner: MapMember) -> M
     others = [node for node in replicas if node != owner.node]
     if len(others) >= current.replicas:
         del others[0]
+    here = leading_datacenter(partition.target, current.home_datacenter)
+    if current.protocol >= CHECKING_PROTOCOL and owner.datacenter != here:
+        # The list of a datacenter without data may be missing or outdated.
+        takers = _takers_in(current, owner.datacenter)
+        takers.sort(key=lambda node: node not in others)
+        others = [node for node in takers if node != owner.node][: current.replicas - 1]
     target = _with_voters(current, partition.target, owner.datacenter, (owner.node, *others))
     return with_target(replace(partition, is_pinned=True), target)

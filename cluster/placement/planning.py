@@ -271,8 +271,7 @@ def slots_to_recall(current: ClusterMap) -> MoveSlots | None:
     """Finds slots whose wanted owner is outside the home, and gives some to a node at home.
 
     A switchover or the first remote copies can follow CLUSTER SETSLOT before the slots have moved.
-    `ApplyWantedOwners` would then drop all their copies at home. It cannot skip these slots
-    itself, because older builds apply the same command to the map.
+    Before protocol version 12, `ApplyWantedOwners` would then drop all their copies at home.
     """
     home, members = current.home_datacenter, current.members
     away = SlotSet.union(

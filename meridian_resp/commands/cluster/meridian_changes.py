@@ -23,9 +23,10 @@ from cluster.metadata.commands import (
     SetWeight,
     Unpin,
 )
-from cluster.metadata.datacenters import PROTOCOL
+from cluster.metadata.datacenters import PROTOCOL, check_voters
 from cluster.metadata.loss import slots_left_empty
-from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState, nodes_in
+from cluster.metadata.rejection import CommandRejected
+from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState
 from cluster.placement.planning import live_members, voting_datacenter
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
@@ -49,7 +50,6 @@ from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
     from cluster.identity import NodeId
-    from cluster.metadata.values import ClusterMap, MapPartition
     from meridian_resp.session.context import Context
 
 CHANGE: Final = Flag.ADMIN | Flag.NOSCRIPT | Flag.NO_MULTI
@@ -184,33 +184,12 @@ def meridian_switchover(context: Context, arguments: list[bytes]) -> Later:
     if down := placed - live_members(current, cluster_of(context).members()):
         label = current.members[min(down)].label
         raise CommandError(f"ERR node {label} in {name} is down. Start it, or decommission it")
-    # The map checks only the placements, which can be fewer than the voters during a switchover.
-    # Older builds apply the same commands to the map, so this check cannot be made there.
-    is_change = name != current.home_datacenter and name in current.copies
-    for partition in current.partitions.values() if is_change else ():
-        voters, copies = len(current.voters_of(partition)), len(partition.replicas(name))
-        if copies < min(voters, current.replicas):
-            raise CommandError(
-                f"ERR partition {partition.number} has {voters} voters, but would have only "
-                f"{copies} in {name}. Add copies there first: meridian-ctl datacenter copies"
-            )
-        _refuse_moved_voters(current, partition)
+    if name != current.home_datacenter and name in current.copies:
+        try:
+            check_voters(current, name)  # before protocol version 12, the map does not check this
+        except CommandRejected as rejected:
+            raise CommandError(f"ERR {rejected}") from None
     return ask(context, SetHome(name))
-
-
-def _refuse_moved_voters(current: ClusterMap, partition: MapPartition) -> None:
-    """`SetHome` places the voters that are in the home there, even if they are placed elsewhere.
-
-    A map with a node twice in one partition is invalid, and other nodes refuse it.
-    """
-    home = current.home_datacenter
-    elsewhere = set(nodes_in(partition.placements)).difference(partition.replicas(home))
-    for node in current.voters_of(partition):
-        if node in elsewhere and current.members[node].datacenter == home:
-            raise CommandError(
-                f"ERR node {current.members[node].label} has changed its datacenter. Try again "
-                "when its partitions have moved, or restart it in its former datacenter"
-            )
 
 
 def _datacenter(context: Context, word: bytes) -> str:

@@ -276,3 +276,50 @@ def test_only_a_home_with_fewer_nodes_than_replicas_is_warned_of(
     current = run(first, commands.SetCopies("dc2", 1))
     assert bool(Overview(current, current.members).degraded()) == is_warned
     assert len(describe_loss(current, [node_id(6)])) == 1 + is_warned
+
+
+@pytest.mark.parametrize(("protocol", "is_at_home"), [(11, False), (12, True)])
+def test_wanted_owners_take_no_slots_out_of_a_new_home(protocol: int, is_at_home: bool) -> None:
+    current = run(first_map(protocol), commands.SetCopies("dc2", 3))
+    current = replace(current, partitions={n: p for n, p in current.partitions.items() if n})
+    reshard = commands.MoveSlots(SlotSet.span(0, 1023), HOME[0])  # 0-127 are unassigned
+    current = run(current, reshard, commands.SetHome("dc2"), commands.ApplyWantedOwners())
+    assert not current.wanted_owners and not current.unassigned_slots()
+    assert all(dict(p.target).get("dc2") for p in current.partitions.values()) == is_at_home
+
+
+@pytest.mark.parametrize(("protocol", "voters"), [(11, 1), (12, 3)])
+def test_a_reshard_to_another_datacenter_keeps_the_number_of_voters(
+    protocol: int, voters: int
+) -> None:
+    """No plan has placed anything in dc3."""
+    added = [replace(member(number, "dc3"), protocol_max=protocol) for number in (7, 8, 9)]
+    reshard = commands.MoveSlots(SlotSet.span(0, 127), added[0].node)
+    current = run(first_map(protocol), *map(commands.AddMember, added), reshard)
+    moved = finish_moves(run(current, commands.ApplyWantedOwners()))
+    assert len(moved.partitions[0].voters) == voters
+    assert moved.leader_of(0) == added[0].node
+
+
+def test_a_reshard_to_a_datacenter_with_too_few_nodes_is_refused_or_dropped() -> None:
+    reshard = commands.MoveSlots(SlotSet.span(0, 127), OTHERS[0])
+    drain = commands.SetMemberState(OTHERS[1], commands.MemberState.DRAINING)
+    assert "would lose copies" in refusal(run(first_map(12), drain), reshard)
+    assert not run(first_map(12), reshard, drain, commands.ApplyWantedOwners()).has_moves
+    assert run(first_map(11), drain, reshard, commands.ApplyWantedOwners()).has_moves
+
+
+def test_a_reshard_does_not_turn_a_remote_copy_into_a_voter() -> None:
+    moved = commands.UpdateMember(replace(member(4), protocol_max=12))
+    current = run(first_map(12), commands.SetCopies("dc2", 3), moved)
+    assert "would lose copies" in refusal(current, commands.MoveSlots(SlotSet.of([1]), OTHERS[0]))
+
+
+@pytest.mark.parametrize(("protocol", "is_applied"), [(11, True), (12, False)])
+def test_the_map_refuses_a_switchover_that_would_place_a_node_twice(
+    protocol: int, is_applied: bool
+) -> None:
+    moved = commands.UpdateMember(replace(member(0, "dc2"), protocol_max=protocol))
+    current = run(first_map(protocol), commands.SetCopies("dc2", 3), commands.SetHome("dc2"))
+    _, result = apply(run(current, moved), commands.SetHome("dc1"))
+    assert result.is_applied == is_applied

@@ -171,7 +171,7 @@ def test_a_switchover_fails_if_a_partition_is_placed_outside_the_new_home(
 ) -> None:
     reshard = MoveSlots(SlotSet.of(range(128)), node_id(0))
     current = finish_moves(run(with_copies(), reshard, SetHome("dc2")))
-    current = run(current, ApplyWantedOwners())
+    current = run(replace(current, protocol=11), ApplyWantedOwners())  # later ones prevent this
     cluster = fake_cluster(finish_moves(current) if has_moved else current)
     set_metadata_voters(cluster, range(3, 6))
     code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
