@@ -149,3 +149,9 @@ def test_many_fields(both: Both) -> None:
         assert len(client.value("HRANDFIELD", "k", -3000)) == 3000
         assert client.value("HRANDFIELD", "k") in found
     both.do("DEBUG", "DIGEST-VALUE", "k")
+
+
+@pytest.mark.parametrize("command", ["HKEYS", "HVALS"])
+def test_all_fields_or_values_of_a_large_hash(both: Both, command: str) -> None:
+    both.do("HSET", "k", *range(5000))
+    assert len(both.unordered(command, "k")) == 2500

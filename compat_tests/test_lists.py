@@ -166,3 +166,13 @@ def test_a_long_list(both: Both) -> None:
     both.do("LMPOP", 1, "k", "RIGHT", "COUNT", 3000)
     both.do("LRANGE", "k", 0, -1)
     both.do("DEBUG", "DIGEST-VALUE", "k")
+
+
+def test_many_elements_removed_from_a_large_list_stay_removed(both2: Both) -> None:
+    both2.do("RPUSH", "k", *[number % 7 for number in range(3000)])
+    for count, element in ((100, 1), (-100, 2), (0, 3)):
+        both2.do("LREM", "k", count, element)
+        both2.do("LINSERT", "k", "BEFORE", 4, "new")
+        both2.do("LSET", "k", 1000, "other")
+    both2.do("DEBUG", "RELOAD")
+    both2.do("LRANGE", "k", 0, -1)

@@ -246,3 +246,10 @@ def test_many_members(both: Both) -> None:
         assert popped | set(client.value("SMEMBERS", "k")) == found
         assert len(popped) == 1400
     both.do("SCARD", "k")
+
+
+@pytest.mark.parametrize("command", ["SUNION", "SINTER", "SDIFF"])
+def test_large_results_of_set_operations(both: Both, command: str) -> None:
+    both.do("SADD", "a", *range(3000))
+    both.do("SADD", "b", *range(0, 6000, 2))
+    assert len(both.unordered(command, "a", "b")) >= 1500

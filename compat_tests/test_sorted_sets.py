@@ -274,3 +274,12 @@ def test_many_members(both: Both) -> None:
         assert len(found) == 3000
         assert len(set(client.value("ZRANDMEMBER", "k", 50))) == 50
         assert len(client.value("ZRANDMEMBER", "k", -3000)) == 3000
+
+
+@pytest.mark.parametrize("command", ["ZPOPMIN", "ZREM"])
+def test_a_large_sorted_set_that_shrinks_member_by_member(both2: Both, command: str) -> None:
+    both2.do("ZADD", "k", *[word for number in range(1500) for word in (number, number)])
+    both2.values("ZRANDMEMBER", "k")
+    both2.pipeline(*[[command, "k", n if command == "ZREM" else 1] for n in range(1495)])
+    assert len(both2.unordered("ZRANDMEMBER", "k", 10)) == 5
+    contents(both2, "k")

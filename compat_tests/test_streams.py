@@ -192,3 +192,10 @@ def test_counters_of_a_group_that_has_missed_no_entry(both: Both) -> None:
         for payload in both.values("DUMP", "k"):
             both.do("RESTORE", "copy", 0, payload, "REPLACE")
             assert both.do("XINFO", "GROUPS", "copy") == expected
+
+
+def test_commands_that_must_not_create_anything(both: Both) -> None:
+    both.do("XADD", "k", "NOMKSTREAM", "1-1", "a", "b")
+    assert both.do("EXISTS", "k") == 0
+    both.do("XGROUP", "CREATE", "k", "g", 0, "MKSTREAM")
+    assert [both.do("XGROUP", "CREATECONSUMER", "k", "g", "c") for _ in range(2)] == [1, 0]

@@ -400,3 +400,18 @@ def test_cursors(shop: Searcher) -> None:
     assert shop.pipeline(*[start] * 129)[-1].startswith("Too many cursors")
     shop.server.pass_s(2)
     assert shop.ask(start)[0] == first
+
+
+def test_an_index_with_its_own_language_and_stop_words() -> None:
+    client = Searcher()
+    create = "FT.CREATE i LANGUAGE german STOPWORDS 1 Und SCHEMA t TEXT"
+    client.ask(create, ["HSET", "a", "t", "the Häuser und"])
+    found = [client.ask(f"FT.SEARCH i {word} NOCONTENT") for word in ("haus", "the", "und")]
+    assert found == [[1, "a"], [1, "a"], [0]]
+
+
+def test_addscores_gives_rows_the_scores_of_a_search(shop: Searcher) -> None:
+    scores = shop.ask("FT.SEARCH i run WITHSCORES NOCONTENT")[2::2]
+    rows = shop.ask("FT.AGGREGATE i run ADDSCORES SORTBY 2 @__score DESC")[1:]
+    assert len(rows) == 2
+    assert [float(row[1]) for row in rows] == pytest.approx([*map(float, scores)])
