@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import ssl
+from functools import partial
+from typing import NoReturn
 
 from tools.connection import TIMEOUT_S, Address, Connection, parse_address, reason
 from tools.ctl.output import Failure, print_remark
@@ -15,6 +17,8 @@ _TLS_FILES = {
     "cert": "certificate of this client; implies --tls",
     "key": "its private key [in the file of --cert]",
 }
+#: Options of redis-cli. Without them, argparse would report their values as unknown commands.
+_REPLACEMENTS = {"-p": "--server HOST:PORT", "-s": "--server PATH", "-a": "--password"}
 
 
 def add_general(
@@ -52,6 +56,13 @@ def add_general(
         default=argparse.SUPPRESS,
         help="use TLS; the server's certificate must name the host of --server",
     )
+    for name, replacement in _REPLACEMENTS.items():
+        refuse = partial(_refuse, replacement)
+        parser.add_argument(name, type=refuse, default=argparse.SUPPRESS, help=argparse.SUPPRESS)
+
+
+def _refuse(replacement: str, _value: str) -> NoReturn:
+    raise argparse.ArgumentTypeError(f"this is an option of redis-cli; use {replacement}")
 
 
 def address(text: str) -> Address:

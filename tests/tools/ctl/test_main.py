@@ -31,6 +31,9 @@ def test_help_shows_examples_that_parse(capsys: pytest.CaptureFixture[str]) -> N
         (["config"], "{get,set,rewrite}"),
         (["nope"], "invalid choice"),
         (["--server", "host:0", "status"], "must be a number from 1 to 65535"),
+        (["-p", "7401", "status"], "use --server HOST:PORT"),
+        (["status", "-s", "/run/socket"], "use --server PATH"),
+        (["-a", "secret", "status"], "use --password"),
     ],
 )
 def test_wrong_arguments_are_refused(
