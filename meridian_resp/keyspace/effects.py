@@ -8,14 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from meridian_resp.keyspace.changes import (
-    EVICTED,
-    EXPIRED,
-    Change,
-    Elements,
-    LongRemoval,
-    SetExpiry,
-)
+from meridian_resp.keyspace.changes import EVICTED, Change, Elements, LongRemoval, SetExpiry
 from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry, Live
@@ -71,10 +64,6 @@ class Effects:
     def set_expiry(self, database: Database, key: bytes, expire_at_ms: int) -> None:
         """Sets the expiry of an existing key of any type (Unix ms), or removes it (0)."""
         self.pending.append((database, key, SetExpiry(expire_at_ms)))
-
-    def expire(self, database: Database, key: bytes) -> None:
-        """Deletes a key that has expired."""
-        self.pending.append((database, key, EXPIRED))
 
     def evict(self, database: Database, key: bytes) -> None:
         """Deletes a key because memory is needed."""

@@ -78,9 +78,6 @@ class BlockedClients:
         self._deadlines: list[tuple[int, int, weakref.ref[BlockedCommand]]] = []
         self._numbers = itertools.count()
 
-    def __len__(self) -> int:
-        return len(self._commands)
-
     def add(self, command: BlockedCommand) -> None:
         """Adds the command of a session that is not blocked yet."""
         session, database, wait = command.session, command.database, command.wait

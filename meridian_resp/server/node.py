@@ -510,11 +510,8 @@ class Node:
     def monotonic(self) -> float:
         return self.io.monotonic()
 
-    async def sleep(self, seconds: float | None) -> None:
-        if seconds is None:
-            await trio.sleep_forever()
-        else:
-            await trio.sleep(seconds)
+    async def sleep(self, seconds: float) -> None:
+        await trio.sleep(seconds)
 
     async def compute(self, work: Callable[[], T]) -> T:
         return await run_in_thread(work)

@@ -139,8 +139,8 @@ class ServerPort(Protocol):
     def monotonic(self) -> float:
         """Returns the time in seconds on the clock that sessions use."""
 
-    async def sleep(self, seconds: float | None) -> None:
-        """Sleeps for this time, or forever (None); for `Later` work."""
+    async def sleep(self, seconds: float) -> None:
+        """For `Later` work."""
 
     async def compute(self, work: Callable[[], T]) -> T:
         """Runs a long computation on immutable values in a thread; for `Later` work."""

@@ -72,7 +72,7 @@ class FakeServer:
         self.monitors: list[Session] = []
         self.pauses: list[tuple[int, bool]] = []
         self.shutdowns = 0
-        self.slept: list[float | None] = []
+        self.slept: list[float] = []
         self.active_expiry: list[bool] = []
         self.resets = 0
         self.flushes = 0
@@ -85,7 +85,7 @@ class FakeServer:
     def monotonic(self) -> float:
         return self.now_s
 
-    async def sleep(self, seconds: float | None) -> None:
+    async def sleep(self, seconds: float) -> None:
         await trio.lowlevel.checkpoint()
         self.slept.append(seconds)
 
