@@ -351,3 +351,11 @@ def test_a_server_with_an_archive_that_is_started_twice_names_the_first(tmp_path
 def test_the_archive_may_be_the_data_directory(tmp_path: Path) -> None:
     with running(tmp_path, "--dir", str(tmp_path), "--wal-archive-dir", str(tmp_path)) as server:
         assert server.stop() == 0
+
+
+def test_a_cluster_node_does_not_hide_keys_of_other_databases(tmp_path: Path) -> None:
+    with running(tmp_path) as server, server.connect() as wire:
+        assert wire.ask("SELECT 2") == wire.ask("SET a 1") == b"+OK"
+    server = launch(tmp_path, "--cluster-enabled", "yes", "--gossip-port", str(free_port()))
+    assert server.wait_end() == 1
+    assert "there are keys in database 2 (1)" in "".join(server.log)

@@ -103,3 +103,35 @@ async def test_a_pop_is_forwarded_although_the_input_ends_in_its_tick(
     monkeypatch.setattr(client.socket.connection, "send", send_and_end)
     replies = await client.pipeline(f"GET {B}", "PUBLISH channel message", f"BLPOP {A} 0")
     assert replies == [None, 0, [A, "job"]]
+
+
+async def test_a_pop_that_waits_for_a_leader_ends_with_its_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"RPUSH {A} job")
+    client = servers.connect(4)
+    servers.isolate(4)
+    servers.disconnect(4)
+    await trio.sleep(0.1)
+    client.send(f"BLPOP {A} 0")
+    await client.take()
+    client.socket.reset()
+    await trio.sleep(0.1)
+    servers.heal()
+    await servers.settle()
+    assert await servers.ask(4, f"LRANGE {A} 0 -1") == ["job"]
+
+
+async def test_a_pop_that_is_queued_at_the_leader_ends_with_its_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    identifier = await client.ask("CLIENT ID")
+    await servers.ask(1, "CLIENT PAUSE 1000 WRITE")
+    client.send(f"SET {{{A}}}first 1", f"BLPOP {A} 0")
+    await client.take()
+    assert await servers.ask(4, f"CLIENT KILL ID {identifier}") == 1
+    await servers.ask(1, "CLIENT UNPAUSE")
+    await trio.sleep(0.1)
+    await servers.ask(1, f"RPUSH {A} job")
+    assert await servers.ask(4, f"LRANGE {A} 0 -1") == ["job"]

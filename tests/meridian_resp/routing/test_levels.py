@@ -144,6 +144,17 @@ async def test_a_blocked_command_keeps_its_deadline_when_a_paused_leader_hands_o
     assert 3 <= trio.current_time() - started < 3.5
 
 
+async def test_a_skipped_reply_stays_skipped_when_its_command_follows_the_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    client.send("CLIENT REPLY SKIP", f"BLPOP {A} 0", "PING")
+    await client.take()
+    await servers[1].serving.resign()
+    await servers.ask(2, f"RPUSH {A} job")
+    assert await client.replies(1) == ["PONG"]
+
+
 async def test_watch_notices_a_write_at_the_next_leader(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
@@ -233,6 +244,17 @@ async def test_all_machines_lose_power(
         for number in (1, 2, 3):
             await servers.start(number)
         assert await servers.ask(2, f"GET {A}") == survivor
+
+
+async def test_appendfsync_always_applies_without_a_restart(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    for number in (1, 2, 3):
+        await servers.ask(number, "CONFIG SET appendfsync always")
+    assert await servers.ask(1, f"SET {A} 1") == "OK"
+    for number in (2, 3):
+        servers[number].files.on_call = FailWhile(errno.EIO, lambda call, _: "sync" in call)
+    assert (await servers.ask(1, f"SET {A} 2")).startswith(("NOQUORUM", "UNKNOWN"))
 
 
 async def test_wait_counts_acknowledgements(servers: JoinedServers, autojump_clock: Clock) -> None:

@@ -129,3 +129,21 @@ async def test_changes_of_a_deposed_leader_vanish(
     servers.heal()
     await servers.settle()
     assert await servers.connect(1).pipeline(*READS) == before
+
+
+async def test_commits_that_lag_behind_steady_writes_lose_none_and_leave_the_overlay(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    key = f"{TAG}h"
+    await servers.ask(1, *filling(TAG))
+    await trio.sleep(0.1)
+    await servers.ask(1, f"HLEN {key}")
+    servers.latency = lambda: 0.002
+    clients = [servers.connect(1) for _ in range(50)]
+    for number, client in enumerate(clients):
+        client.send(f"HINCRBY {key} count 1", f"HSET {key} new{number} v")
+        await trio.sleep(0.001)
+    entry = servers[1].serving.replicas.served[1].database.peek(key.encode())
+    assert isinstance(entry, Entry) and isinstance(entry.value, Unloaded) and entry.value.stored
+    assert 1 < len(entry.value.stored._overlay) < 20
+    assert [(await one.replies(2))[0] for one in clients] == [*range(1, 51)]

@@ -124,3 +124,27 @@ async def test_a_failed_append_has_an_unknown_outcome_unless_it_is_undone(
 ) -> None:
     servers[1].files.on_call = FailWhile(errno.EIO, lambda call, _: call in calls.split())
     assert (await servers.ask(4, f"SET {A} 1")).startswith(code)
+
+
+async def test_a_failed_append_closes_a_client_whose_multi_got_the_error(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """Otherwise the client would take QUEUED for the result of its next writes."""
+    servers[1].files.on_call = FailWhile(errno.EIO, lambda call, _: call == "append")
+    client = servers.connect(1)
+    assert (await client.ask(f"SET {A} 1", "MULTI")).startswith("MISCONF")
+    assert client.socket.is_closed
+
+
+async def test_flushall_that_fails_after_some_partitions_does_not_claim_to_have_done_nothing(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = Maps.starting_with(servers.map)
+    maps.split(1)
+    servers[4].cluster.set_map(maps.newest)
+    client = servers.connect(4)
+    client.send("FLUSHALL")
+    await trio.sleep(0.05)
+    for number in (1, 2, 3):
+        servers.kill(number)
+    assert (await client.replies(1))[0].startswith("UNKNOWN Some keys may be left")

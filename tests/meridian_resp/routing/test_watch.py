@@ -10,6 +10,7 @@ import trio.testing
 from trio.abc import Clock
 
 from meridian_resp.keyspace import watches
+from storage.errors import CorruptionError
 from tests.harness.histories import Error
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 
@@ -199,3 +200,17 @@ async def test_a_timeout_after_watch_does_not_report_an_uncommitted_deletion(
     writer.send(f"DEL {A}")
     assert await writer.take() == []
     assert str(await client.ask(f"BLPOP {A} 0.1")).startswith("NOQUORUM")
+
+
+async def test_an_unreadable_key_fails_watch_and_then_exec(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(storage_key: bytes) -> bytes | None:
+        raise CorruptionError("", None, "planted")
+
+    client = servers.connect(4)
+    with monkeypatch.context() as during:
+        during.setattr(servers[1].engine.store, "get", fail)
+        assert "planted" in await client.ask(f"WATCH {A}")
+    assert await client.ask(*INCREMENT) is None
+    assert await client.ask(*INCREMENT) == [1]

@@ -101,6 +101,15 @@ def test_a_blocked_client_does_not_keep_the_error_of_a_load(
     assert server.finish(server.slow) == ["b"]
 
 
+def test_a_blocked_client_gets_the_error_of_a_key_that_swapdb_brings(server: Server) -> None:
+    server.reply("SELECT 1", "RPUSH queue job")
+    server.ask(server.slow, "BLPOP queue 0")
+    with unreadable(server, b"queue"):
+        assert server.reply("SWAPDB 0 1") == "OK"
+    assert "planted" in str(server.finish(server.slow))
+    assert server.reply("SELECT 0", "LPOP queue") == "job"
+
+
 def test_eviction_passes_an_unreadable_key(server: Server) -> None:
     server.reply("SET first 1 EX 10", *[f"SET {name} {'x' * 1000} EX 100" for name in NAMES])
     with unreadable(server, b"first"):

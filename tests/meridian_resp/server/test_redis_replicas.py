@@ -13,6 +13,7 @@ from compat_tests.raw_client import end_of_reply, parse
 from meridian_resp.keyspace.jobs import finish
 from meridian_resp.server import command_stream
 from meridian_resp.server.redis_replicas import REPLICAS_MAX
+from meridian_resp.transfer import propagation
 from meridian_resp.transfer.payloads import write_payload
 from meridian_resp.transfer.propagation import REWRITES
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
@@ -357,6 +358,15 @@ async def test_a_write_that_cannot_be_described_disconnects_the_replica(
     assert first.client.is_closed
     second = await attach(server, "PSYNC ? -1")
     assert first.head.split()[1] != second.head.split()[1]
+
+
+async def test_a_value_that_is_too_large_for_the_stream_disconnects_the_replica(
+    server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(propagation, "_WHOLE_BYTES_MAX", 1)
+    replica = await attach(server)
+    await connect(server).ask("RPUSH l 2 1", "SORT l STORE sorted", "SET later 1")
+    assert await replica.commands() == [] and replica.client.is_closed
 
 
 async def test_an_idle_replica_gets_pings_but_no_replies(

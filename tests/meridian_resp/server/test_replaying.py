@@ -274,3 +274,21 @@ async def test_sort_may_store_more_than_a_transaction_until_the_promotion() -> N
     await replica.apply(request("SET", "k", "v" * 100_000), "RPUSH names" + " k" * 30, command)
     assert replica.ask("LLEN out", "REPLICAOF NO ONE") == b":30\r\n+OK\r\n"
     assert replica.ask(command).startswith(b"-ERR SORT would store more")
+
+
+async def test_a_transaction_above_the_limit_is_not_applied_in_part() -> None:
+    replica = await with_old_data()
+    assert replica.ask("CONFIG SET transaction-size-max-bytes 2mb") == b"+OK\r\n"
+    old, writes = replica.state(), [request("SET", key, "v" * 1_000_000) for key in "kabc"]
+    with pytest.raises(CannotApply, match="transaction-size-max-bytes") as caught:
+        await replica.apply("MULTI", *writes, "EXEC")
+    assert not caught.value.is_storage  # so the link asks for a snapshot, and does not retry
+    assert replica.state() == Replica(replica.server.files.process_clone()).state() == old
+
+
+async def test_a_document_that_only_redis_8_would_delete_is_not_deleted() -> None:
+    replica = await with_old_data()
+    await replica.apply('JSON.SET document $ {"a":1,"b":2}', "JSON.DEL document $.a")
+    with pytest.raises(CannotApply, match="before Redis 8"):
+        await replica.apply("JSON.DEL document $.b")
+    assert parse(replica.ask("JSON.GET document")) == b'{"b":2}'

@@ -42,6 +42,11 @@ def test_a_tracked_key_that_is_written_then_read_is_invalidated_once_after_the_r
     assert cache.take() == KEY
 
 
+def test_a_key_that_is_written_before_and_after_a_read_in_one_tick_is_invalidated() -> None:
+    server = SimulatedServer().open()
+    assert server.ask(tracking(server), "SET k 1", "GET k", "SET k 2").endswith(KEY)
+
+
 def test_invalidations_wait_for_the_fsync() -> None:
     server = SimulatedServer(appendfsync=AppendFsync.ALWAYS).open()
     cache = tracking(server, "BCAST")
