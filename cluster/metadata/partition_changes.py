@@ -41,7 +41,7 @@ from cluster.placement.planner import PARTITIONS_MIN
 from cluster.slots import SLOT_COUNT, SlotSet
 
 #: The first protocol version in which the map checks that wanted owners and switchovers keep the
-#: voters of each partition.
+#: voters of each partition, and in which a plan may leave a node under its former datacenter.
 CHECKING_PROTOCOL = 12
 _SLOTS_PER_PARTITION = SLOT_COUNT // PARTITIONS_MIN
 
@@ -103,7 +103,7 @@ def plan_moves(current: ClusterMap, command: commands.PlanMoves) -> ClusterMap:
     home, changed = current.home_datacenter, []
     for change in command.changes:
         partition = known_partition(current, change.partition)
-        _check_placements(current, change.new)
+        _check_placements(current, change.new, partition.target)
         if leader_in(change.new, home) != leader_in(partition.target, home):
             partition = replace(partition, is_pinned=False)
         changed.append(with_target(partition, change.new))
@@ -177,7 +177,7 @@ def with_known_voters(current: ClusterMap, partitions: Sequence[MapPartition]) -
     return current
 
 
-def _check_placements(current: ClusterMap, placements: Placements) -> None:
+def _check_placements(current: ClusterMap, placements: Placements, old: Placements) -> None:
     names = [datacenter for datacenter, _ in placements]
     nodes = nodes_in(placements)
     require(bool(nodes), "a partition needs at least one replica")
@@ -185,8 +185,9 @@ def _check_placements(current: ClusterMap, placements: Placements) -> None:
     require(len(nodes) == len(set(nodes)), "a node is named twice")
     for datacenter, replicas in placements:
         require(bool(replicas), f"datacenter {datacenter} has no replicas")
+        staying = replicas_in(old, datacenter) if current.protocol >= CHECKING_PROTOCOL else ()
         for node in replicas:
-            is_there = known_member(current, node).datacenter == datacenter
+            is_there = known_member(current, node).datacenter == datacenter or node in staying
             require(is_there, f"{node} is not in datacenter {datacenter}")
 
 

@@ -4,14 +4,17 @@ The planner places each datacenter by itself, on the nodes that are there now. S
 restarts in another datacenter would take a copy away, and a small datacenter could get all votes.
 
 The rule: a partition gets fewer voters or remote copies only if the operator has asked for fewer,
-or has emptied all nodes that lose their copy. Otherwise it stays where it is.
+or has emptied all nodes that lose their copy. Otherwise it waits, and is only repaired: it gets
+missing copies, and other nodes take the place of emptied ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from cluster.identity import NodeId
+from cluster.metadata.partition_changes import CHECKING_PROTOCOL
+from cluster.metadata.spreading import spread_partitions, would_lead
 from cluster.metadata.values import ClusterMap, Placements, leading_datacenter, replicas_in
 
 
@@ -31,6 +34,54 @@ def keeping_copies(current: ClusterMap, old: Placements, new: Placements) -> Pla
             break
         new = tuple(pair for pair in new if pair[0] != there)
     return None
+
+
+def repairs(
+    current: ClusterMap, waiting: Mapping[int, Placements], live: Collection[NodeId]
+) -> dict[int, Placements]:
+    """Returns new placements for the waiting partitions that can be repaired.
+
+    Otherwise one misconfigured node would keep all datacenters from restoring lost copies.
+    """
+    if not waiting or current.protocol < CHECKING_PROTOCOL:
+        return {}
+    misplaced = {
+        node
+        for old in waiting.values()
+        for name, nodes in old
+        for node in nodes
+        if current.members[node].datacenter != name and _count(current, old, name)
+    }
+    usable = set(live) - misplaced
+    takers = [m for m in current.members.values() if m.is_taking and m.node in usable]
+    return {
+        number: new
+        for number, spread in spread_partitions(current, takers, old=waiting, pinned={}).items()
+        if (new := _repaired(current, waiting[number], spread)) != waiting[number]
+    }
+
+
+def _repaired(current: ClusterMap, old: Placements, spread: Placements) -> Placements:
+    """Takes new nodes from `spread`. No datacenter with data gets fewer nodes."""
+    lists, members, home = dict(old), current.members, current.home_datacenter
+    here = leading_datacenter(old, home)
+    # A datacenter that gets its first copy must not take the lead from the voters.
+    for name in lists.keys() | {it for it in current.copies if not would_lead(it, here, home)}:
+        nodes, count = replicas_in(old, name), _count(current, old, name)
+        kept = tuple(node for node in nodes if members[node].is_taking)
+        offered = tuple(node for node in replicas_in(spread, name) if node not in nodes)
+        if not count:
+            lists[name] = tuple(node for node in kept if members[node].datacenter == name)
+        elif added := offered[: max(0, count - len(kept))]:
+            emptied = tuple(node for node in nodes if node not in kept)
+            lists[name] = kept + added + emptied[len(added) :]
+    return tuple(sorted((name, nodes) for name, nodes in lists.items() if nodes))
+
+
+def _count(current: ClusterMap, placements: Placements, datacenter: str) -> int:
+    """Returns how many nodes of the datacenter should have the partition's data."""
+    is_leading = datacenter == leading_datacenter(placements, current.home_datacenter)
+    return current.replicas if is_leading else current.copies.get(datacenter, 0)
 
 
 def _keeps_voters(current: ClusterMap, old: Placements, new: Placements) -> bool:

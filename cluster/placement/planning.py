@@ -29,7 +29,7 @@ from cluster.metadata.values import (
     replicas_in,
     voters_wanted,
 )
-from cluster.placement.keeping import keeping_copies
+from cluster.placement.keeping import keeping_copies, repairs
 from cluster.placement.planner import partitions_wanted
 from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SLOT_COUNT, SlotSet
@@ -77,14 +77,14 @@ def make_cluster_plan(
         if partition.is_pinned and leader in owners and _may_stay(current, partition, leader)
     }
     old = {number: partition.target for number, partition in partitions.items()}
-    changes, waiting = [], 0
+    changes, waiting = [], {}
     awaited: set[NodeId] = set()
     too_small: set[str] = set()
     for number, spread in spread_partitions(current, takers, old=old, pinned=pinned).items():
         if spread == old[number] or (away_from and away_from not in nodes_in(old[number])):
             continue
         if (new := keeping_copies(current, old[number], spread)) is None:
-            waiting += 1
+            waiting[number] = old[number]
             continue
         too_small |= dict(spread).keys() - dict(new).keys()
         if new == old[number]:
@@ -97,7 +97,8 @@ def make_cluster_plan(
             possible = _without_remote_moves(current, old[number], new)
             if possible != old[number]:
                 changes.append(PlannedChange(number, possible))
-    notes = (*_obstacles(awaited, too_small, waiting), *_notes(current, takers, len(pinned)))
+    changes += [PlannedChange(*pair) for pair in repairs(current, waiting, live).items()]
+    notes = (*_obstacles(awaited, too_small, len(waiting)), *_notes(current, takers, len(pinned)))
     return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), notes)
 
 

@@ -7,11 +7,15 @@ from msgspec.structs import replace
 
 from cluster.metadata import commands as c
 from cluster.metadata.initial_map import initial_map
-from cluster.metadata.values import ClusterMap, MemberState
+from cluster.metadata.values import ClusterMap, MapMember, MemberState
 from cluster.overview import Overview
 from cluster.placement.planning import make_cluster_plan
-from tests.cluster.metadata.maps import finish_moves, initial_of, node_id, run
-from tests.cluster.metadata.test_datacenters import capable
+from cluster.versions import PROTOCOL_MAX
+from tests.cluster.metadata.maps import finish_moves, initial_of, member, node_id, refusal, run
+
+
+def capable(number: int, datacenter: str = "dc1") -> MapMember:
+    return replace(member(number, datacenter), protocol_max=PROTOCOL_MAX)
 
 
 def settled(current: ClusterMap, *commands: c.MapCommand) -> ClusterMap:
@@ -105,3 +109,46 @@ def test_a_remote_copy_is_dropped_only_on_request() -> None:
     for request in (drain(3), c.SetCopies("dc2", 0)):
         after = settled(current, request)
         assert remote_counts(after) == {0} and not warnings(after)
+
+
+def with_spare_and_remote_copy() -> ClusterMap:
+    """Node 3 is a fourth node at home, and node 4 has the only remote copy."""
+    return settled(cluster_with("dc1", "dc2"), c.SetCopies("dc2", 1))
+
+
+@pytest.mark.parametrize("name", ["dc1", "asia", "east"])
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_voter_is_replaced_while_a_remote_copy_waits(name: str, is_lost: bool) -> None:
+    current = settled(with_spare_and_remote_copy(), restart(4, name))
+    loss = c.AcceptLoss((node_id(0),), current.epoch)
+    current = settled(current, loss if is_lost else drain(0))
+    assert has_voters(current, 1, 2, 3) and remote_counts(current) == {1}
+    assert not current.partitions_with(node_id(0))
+    assert make_cluster_plan(current, current.members).is_empty
+
+
+def test_a_voter_is_replaced_while_another_one_waits() -> None:
+    current = settled(cluster_with(), restart(0, "east"), drain(1))
+    assert has_voters(current, 0, 1, 2)
+    current = run(current, c.AddMember(capable(3)))
+    assert make_cluster_plan(current, list(map(node_id, range(3)))).is_empty  # node 3 is down
+    assert has_voters(settled(current), 0, 2, 3)
+
+
+def test_remote_copies_are_restored_while_a_voter_waits() -> None:
+    current = settled(cluster_with("dc2", "dc2"), c.SetCopies("dc2", 1))
+    current = settled(current, restart(0, "east"))
+    current = settled(current, c.AcceptLoss((node_id(3),), current.epoch))
+    assert has_voters(current, 0, 1, 2) and remote_counts(current) == {1}
+
+
+def test_a_spare_node_can_leave_while_partitions_wait() -> None:
+    current = settled(cluster_with("dc2"), restart(0, "east"), drain(3))
+    assert has_voters(current, 0, 1, 2) and not current.partitions_with(node_id(3))
+
+
+def test_older_maps_take_no_plan_with_a_node_under_its_former_datacenter() -> None:
+    current = run(with_spare_and_remote_copy(), restart(4, "east"), drain(0))
+    plan, older = make_cluster_plan(current, current.members), replace(current, protocol=11)
+    assert "is not in datacenter dc2" in refusal(older, plan.command)
+    assert make_cluster_plan(older, older.members).is_empty
