@@ -160,15 +160,14 @@ def _kept_copies(current: ClusterMap) -> list[str]:
         for name, node in sorted(placed)
         if (member := current.members[node]).datacenter != name
     ]
-    for name in sorted(voting):
-        local = [m for m in current.members.values() if m.datacenter == name]
-        if any(m.is_storage for m in local) and not any(m.is_taking for m in local):
-            advice = "switch over" if current.copies else "give another datacenter as many"
-            sentences.append(
-                f"all nodes in datacenter {name} are drained or leaving, but keep their copies. "
-                f"Activate or add nodes there, or {advice}"
-            )
-    return sentences
+    holding = {name for name, node in placed if current.members[node].datacenter == name}
+    taking = {member.datacenter for member in current.members.values() if member.is_taking}
+    advice = "switch over" if current.copies else "add enough nodes to another datacenter"
+    return sentences + [
+        f"no node in datacenter {name} is active and has the role storage, so its nodes keep "
+        f"their copies. Activate or add nodes there, or {advice}"
+        for name in sorted((voting & holding) - taking)
+    ]
 
 
 class Overview:
@@ -216,10 +215,9 @@ class Overview:
         """Returns which served partitions have fewer copies than the cluster could keep."""
         current = self._map
         storing = [m.datacenter for m in current.members.values() if m.is_storage]
-        home = voting_datacenter(current)
-        if home not in storing:
+        home, kept = voting_datacenter(current), _kept_copies(current)
+        if home not in storing and not kept:
             home = min(storing, default=home)  # it has the voters; see `voters_wanted`
-        kept = _kept_copies(current)
         # Nodes that have left a datacenter may still vote, so its size then says nothing.
         voting = min(len(state.wanted) for state in self.partitions) if kept else 0
         wanted = min(current.replicas, max(voting, storing.count(home)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from cluster.membership.node_metadata import Role
 from cluster.metadata import commands as c
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap, MapMember, MemberState
@@ -97,7 +98,7 @@ def test_a_drain_does_not_move_the_data_to_a_smaller_datacenter() -> None:
 def test_an_emptied_home_hands_over_only_to_a_datacenter_that_keeps_all_copies() -> None:
     current = settled(cluster_with("dc2"), *map(drain, range(3)))
     assert has_voters(current, 0, 1, 2)
-    assert "all nodes in datacenter dc1 are drained" in warnings(current)[0]
+    assert "no node in datacenter dc1 is active" in warnings(current)[0]
     current = settled(current, *(c.AddMember(capable(number, "dc3")) for number in (4, 5, 6)))
     assert has_voters(current, 4, 5, 6)
 
@@ -152,3 +153,19 @@ def test_older_maps_take_no_plan_with_a_node_under_its_former_datacenter() -> No
     plan, older = make_cluster_plan(current, current.members), replace(current, protocol=11)
     assert "is not in datacenter dc2" in refusal(older, plan.command)
     assert make_cluster_plan(older, older.members).is_empty
+
+
+def test_a_home_without_the_role_storage_is_reported() -> None:
+    current = settled(cluster_with("dc2"), c.SetCopies("dc2", 1))
+    changes = (c.UpdateMember(replace(capable(n), roles=Role.COORDINATOR)) for n in range(3))
+    current = settled(current, *changes)
+    assert has_voters(current, 0, 1, 2)
+    [warning] = warnings(current)
+    assert "no node in datacenter dc1" in warning
+
+
+def test_a_renamed_home_is_not_mistaken_for_a_remote_datacenter() -> None:
+    first = settled(cluster_with("dc2"), c.SetCopies("dc2", 1))
+    current = settled(first, c.AcceptLoss((node_id(2),), first.epoch))
+    current = settled(current, restart(0, "east"), restart(1, "east"))
+    assert not any("datacenter dc2" in warning for warning in warnings(current))
