@@ -261,16 +261,21 @@ def assign_slots(current: ClusterMap, command: commands.AssignSlots) -> ClusterM
 def move_slots(current: ClusterMap, command: commands.MoveSlots) -> ClusterMap:
     _check_owner(current, command.node)
     owner = current.members[command.node]
-    for partition in current.partitions.values():
-        require(
-            _may_lead(current, partition, owner) or not partition.slots & command.slots,
-            f"Target node is in datacenter {owner.datacenter}, so the slots would lose copies",
-        )
+    require(
+        may_own(current, owner, command.slots),
+        f"Target node is in datacenter {owner.datacenter}, so the slots would lose copies",
+    )
     # Pin all partitions. Otherwise the next plan would restore the former balance with other
     # slots, and a node that was emptied for `redis-cli --cluster del-node` would fill up again.
     pinned = [replace(p, is_pinned=True) for p in current.partitions.values() if not p.is_pinned]
     current = with_partitions(current, *pinned)
     return _with_wanted_owner(current, some_slots(command.slots), command.node)
+
+
+def may_own(current: ClusterMap, owner: MapMember, slots: SlotSet) -> bool:
+    """Whether the slots would keep their copies with this member as their leader."""
+    partitions = current.partitions.values()
+    return all(_may_lead(current, p, owner) or not p.slots & slots for p in partitions)
 
 
 def apply_wanted_owners(current: ClusterMap, command: commands.ApplyWantedOwners) -> ClusterMap:

@@ -17,7 +17,13 @@ from attrs import frozen
 from cluster.identity import NodeId
 from cluster.membership.events import MemberView
 from cluster.metadata.commands import MoveSlots, PlanMoves, PlannedChange, ReplaceMember
-from cluster.metadata.partition_changes import halve, is_changing_home, splittable, started
+from cluster.metadata.partition_changes import (
+    halve,
+    is_changing_home,
+    may_own,
+    splittable,
+    started,
+)
 from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     ClusterMap,
@@ -280,7 +286,7 @@ def slots_to_recall(current: ClusterMap) -> MoveSlots | None:
     )
     if not (away and current.copies):
         return None
-    takers = _taking_members(current, members)
+    takers = [m for m in _taking_members(current, members) if may_own(current, m, away)]
     owners = [m.node for m in takers if m.datacenter == home and m.replicates is None]
     for node in owners:
         led = [p.slots for p in current.partitions.values() if leader_in(p.target, home) == node]

@@ -10,7 +10,8 @@ from cluster.metadata import commands as c
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap, MapMember, MemberState
 from cluster.overview import Overview
-from cluster.placement.planning import make_cluster_plan
+from cluster.placement.planning import make_cluster_plan, slots_to_recall
+from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, initial_of, member, node_id, refusal, run
 
@@ -169,3 +170,13 @@ def test_a_renamed_home_is_not_mistaken_for_a_remote_datacenter() -> None:
     current = settled(first, c.AcceptLoss((node_id(2),), first.epoch))
     current = settled(current, restart(0, "east"), restart(1, "east"))
     assert not any("datacenter dc2" in warning for warning in warnings(current))
+
+
+def test_slots_are_recalled_only_to_a_node_that_the_map_accepts() -> None:
+    """A refused recall would be repeated forever, and no plan would follow."""
+    current = settled(cluster_with("dc2", "dc2", "dc2"), c.SetCopies("dc2", 3))
+    current = run(current, c.MoveSlots(SlotSet.span(0, 1023), node_id(2)), c.SetHome("dc2"))
+    current = run(finish_moves(current), restart(0, "dc2"), drain(3))
+    while recall := slots_to_recall(current):
+        current = run(current, recall)
+    assert not run(current, c.ApplyWantedOwners()).wanted_owners
