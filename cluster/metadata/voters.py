@@ -20,7 +20,7 @@ from attrs import field, frozen
 
 from cluster.identity import NodeId
 from cluster.membership.node_metadata import Role
-from cluster.metadata.values import ClusterMap, MemberState
+from cluster.metadata.values import ClusterMap, MemberState, replicas_in
 from cluster.raft import ChangeMembership, RaftStatus, TransferLeadership
 from cluster.raft.progress import ProgressState
 
@@ -63,14 +63,16 @@ def eligible_members(current: ClusterMap) -> frozenset[NodeId]:
     """Returns the active members with the rebalancer role.
 
     If other datacenters have copies, only members at home vote, so that the home needs no other.
+    A member that has restarted in another datacenter counts as long as it is placed at home.
     If there are none, the conditions are relaxed, because the log always needs a voter.
     """
     intact = [member for member in current.members.values() if not member.is_set_back]
     with_role = [member for member in intact if Role.REBALANCER in member.roles]
     staying = [member for member in with_role if member.state is MemberState.ACTIVE]
-    at_home = [m for m in staying if m.datacenter == current.home_datacenter]
-    if at_home and current.copies:
-        staying = at_home
+    if current.copies:
+        home, partitions = current.home_datacenter, current.partitions.values()
+        placed = {node for partition in partitions for node in replicas_in(partition.target, home)}
+        staying = [m for m in staying if m.datacenter == home or m.node in placed] or staying
     return frozenset(m.node for m in staying or with_role or intact)
 
 

@@ -60,6 +60,16 @@ def test_another_datacenter_has_no_copies_and_may_vote_until_it_is_asked_to_have
     assert not run(changed, commands.SetCopies("dc2", 0)).copies
 
 
+@pytest.mark.parametrize("at_home", [3, 4])
+def test_a_node_that_leaves_the_home_may_vote_while_it_keeps_its_copies(at_home: int) -> None:
+    """Two members would give the metadata log a single voter."""
+    members = [*map(capable, range(at_home)), capable(5, "dc2")]
+    current = run(initial_map(initial_of(members)), commands.SetCopies("dc2", 1))
+    current = run(current, commands.UpdateMember(capable(0, "typo")))
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    assert eligible_members(current) == set(HOME[:3] if at_home == 3 else HOME[1:])
+
+
 def test_what_cannot_work_is_refused(copied: ClusterMap) -> None:
     assert "protocol version 5" in refusal(first_map(4), commands.SetCopies("dc2", 3))
     assert "is the home" in refusal(copied, commands.SetCopies("dc1", 1))

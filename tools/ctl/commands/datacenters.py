@@ -77,8 +77,6 @@ def run_switchover(options: argparse.Namespace) -> Iterator[Line]:
         if options.wait:
             wait_applied(cluster, document, Pace())
             status = yield from _wait_until(cluster, lambda it: _has_switched(cluster, it, name))
-            if status.datacenters:
-                _require_placed_in(cluster, name)
             yield _last_line(status)
 
 
@@ -108,9 +106,12 @@ def _is_in_sync(status: Status, name: str) -> bool:
 def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
     if status.home_datacenter != name:
         raise Failure(f"another command has made {status.home_datacenter} the home meanwhile")
+    if not _is_at_home(status):
+        return False
     if not status.datacenters:  # without remote copies, members of any datacenter may vote
-        return _is_at_home(status)
-    return _is_at_home(status) and _has_metadata_voters(cluster.nodes(), name)
+        return True
+    _require_placed_in(cluster, name)  # first, because such a node may also keep its vote
+    return _has_metadata_voters(cluster.nodes(), name)
 
 
 def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:

@@ -165,14 +165,14 @@ def test_a_node_that_cannot_confirm_a_switchover_says_so_at_once(
     assert "Repeat the command with --server and one of these voters" in complaint
 
 
-@pytest.mark.parametrize("has_moved", [True, False])
+@pytest.mark.parametrize(("has_moved", "voters"), [(True, (3, 4, 5)), (False, (0, 4, 5))])
 def test_a_switchover_fails_if_a_partition_is_placed_outside_the_new_home(
-    capsys: pytest.CaptureFixture[str], has_moved: bool
+    capsys: pytest.CaptureFixture[str], has_moved: bool, voters: tuple[int, ...]
 ) -> None:
     reshard = MoveSlots(SlotSet.of(range(128)), node_id(0))
     current = finish_moves(run(with_copies(), reshard, SetHome("dc2")))
     current = run(replace(current, protocol=11), ApplyWantedOwners())  # later ones prevent this
     cluster = fake_cluster(finish_moves(current) if has_moved else current)
-    set_metadata_voters(cluster, range(3, 6))
+    set_metadata_voters(cluster, voters)
     code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
     assert code == 1 and "slots 0-127 are placed outside dc2" in complaint
