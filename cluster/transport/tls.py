@@ -44,10 +44,11 @@ def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         try:
-            context.load_cert_chain(certificate, key)
+            # Without a password argument, OpenSSL would ask for one on the terminal.
+            context.load_cert_chain(certificate, key, password="")
         except ssl.SSLError as failure:
-            text = f"{certificate} and {key} are not a certificate and its key in PEM: {failure}"
-            raise OSError(text) from None
+            text = f"{certificate} and {key} are not a certificate and its unencrypted key in PEM"
+            raise OSError(f"{text}: {failure}") from None
         try:
             context.load_verify_locations(authority)
         except ssl.SSLError as failure:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster.transport.messages import ClaimsRequest, GroupMessages
-from cluster.transport.tls import TlsSession
+from cluster.transport.tls import TlsSession, load_tls
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.memory_peers import PeerGroup
 
@@ -58,6 +58,12 @@ def test_both_sides_refuse_a_foreign_authority(
     server = strangers.issue("server").start(is_outgoing=False)
     shake(client, server)
     assert "certificate verify failed" in client.failure
+
+
+def test_an_encrypted_key_is_refused_by_name_and_without_a_prompt(authority: Authority) -> None:
+    files = authority.sign("locked", password="secret")
+    with pytest.raises(OSError, match=r"locked\.key are not .* unencrypted key"):
+        load_tls(certificate=files.certificate, key=files.key, authority=files.authority)
 
 
 def test_garbage_fails_the_session_by_name(authority: Authority) -> None:
