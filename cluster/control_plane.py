@@ -290,7 +290,7 @@ class ControlPlane:
             state.bootstrap.cluster,
             0 if state.map is None else state.map.epoch,
             state.data.key_count(),
-            state.log.leaderless_ms(state.now),
+            self._recovery.leaderless_ms(),
             state.log.status.last_index,
             state.data.unshared(),
         )

@@ -4,8 +4,8 @@ With a majority of voters, `AcceptLoss` is an ordinary command. The map first ge
 were not reported (unreported_moves.py). Without a majority, the node that gets the request creates
 a *new cluster* from its current map, with itself as the only voter:
 
-1. All other remaining members must answer, have no newer map, and have known no leader for
-   `leaderless_s`.
+1. All other remaining members must answer, have no newer map, have known no leader for
+   `leaderless_s`, and not be at this step themselves.
 2. The node atomically replaces its journal by that of the new cluster.
 3. It answers gossip from the old cluster with the new map. Remaining members then replace their
    journals too. A node that was declared lost restarts under a new id.
@@ -67,6 +67,8 @@ from cluster.transport.messages import NodeStateReply, NodeStateRequest
 _RESEND_S = 0.5
 _SEARCH_S = 5.0
 _SEARCHED_MAX = 16
+#: The `leaderless_ms` of a node that is about to recover. Older builds also wait if they get it.
+_RECOVERING_MS = 1
 _REMOVED_ALREADY = Done("these nodes have been removed already")
 _MAY_BE_CUT_OFF = (
     "Make sure that these nodes are stopped. If they are only cut off, they may still accept "
@@ -191,6 +193,16 @@ class Recovery:
         expires_at = state.now + state.options.survey_timeout_s
         self._surveys[request_id] = _Survey(request, lost, asked, expires_at, state.now)
         self._reporting.collect()
+
+    def leaderless_ms(self) -> int | None:
+        """Returns the value for a `NodeStateReply`, which stops a second recovery at the asker.
+
+        Of two nodes that survey each other, at least one replies during its own survey. So they
+        cannot both create a cluster.
+        """
+        leaderless_ms = self._state.log.leaderless_ms(self._state.now)
+        is_recovering = any(not isinstance(it.request, ShowLoss) for it in self._surveys.values())
+        return _RECOVERING_MS if is_recovering and leaderless_ms != 0 else leaderless_ms
 
     def on_node_state(self, node: NodeId, start: int, reply: NodeStateReply) -> None:
         survey = self._surveys.get(reply.token)
@@ -353,6 +365,8 @@ class Recovery:
                 )
             if reply.epoch > current.epoch:
                 return f"ERR {node} has a newer map, which this node is fetching; try again"
+            if reply.leaderless_ms == _RECOVERING_MS:
+                return f"ERR {node} was asked to recover, too; try again, on one node only"
         for other in self._state.live_members():
             is_known = other.node in current.members or other.node in current.removed
             if other.cluster == current.cluster and not is_known:

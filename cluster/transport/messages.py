@@ -161,7 +161,7 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """The cluster of a node, the epoch of its map, and how many keys it holds itself.
 
     `cluster` is None while the node is in none. `leaderless_ms`: for how long this node has known
-    no leader of the metadata log; None if it is not a voter.
+    no leader of the metadata log; None if it is not a voter; 1 if it is about to recover.
     """
 
     token: int

@@ -556,6 +556,25 @@ def test_machines_with_new_disks_wait_for_the_recovery() -> None:
     world.run_until(lambda: world.is_agreed() and len(map_of(asked).members) == 5, 60.0)
 
 
+@pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "old copies"])
+@pytest.mark.parametrize("delay_s", [0.0, 0.001, 0.002])
+def test_two_nodes_that_are_asked_at_once_do_not_recover_separately(
+    delay_s: float, is_lost: bool
+) -> None:
+    world = formed(5)
+    nodes, left = lose(world, world.machines[:3]), world.machines[3:]
+    world.run(15.0)
+    former, epoch = map_of(left[0]).cluster, world.must(left[0], r.ShowLoss(nodes)).epoch
+    request = AcceptLoss(nodes, epoch) if is_lost else r.AcceptOldCopies(nodes)
+    for machine in left:
+        world.world.ask(machine, request)
+        world.run(delay_s)
+    world.run(10.0)
+    assert world.is_agreed()
+    if map_of(left[0]).cluster == former:
+        world.must(left[0], request)
+
+
 @pytest.mark.parametrize("is_asked", [True, False])
 def test_only_the_survey_keeps_two_nodes_from_recovering_separately(
     is_asked: bool, monkeypatch: pytest.MonkeyPatch
