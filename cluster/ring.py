@@ -68,9 +68,6 @@ class Ring:
         self._places = [place for place, _ in points]
         self._owners = [owner for _, owner in points]
 
-    def __len__(self) -> int:
-        return len(self._nodes)
-
     def walk(self, key: str) -> Iterator[NodeId]:
         """Yields each node once, in ring order from the key's position.
 

@@ -145,9 +145,6 @@ class QuorumWaits:
         self._new: deque[Wait] = deque()
         self._blocked: dict[tuple[Group, int], deque[Wait]] = {}
 
-    def __len__(self) -> int:
-        return sum(map(len, self._queues()))
-
     @property
     def is_empty(self) -> bool:
         return not (self._new or self._blocked or self._local)
