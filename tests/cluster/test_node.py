@@ -19,7 +19,7 @@ from cluster.journal.reserve import RESERVE_BYTES
 from cluster.journal.state_directory import open_state
 from cluster.metadata.commands import Proposal, SetConfigEpoch, SetSetting
 from cluster.node import ClusterNode, open_node
-from cluster.options import ClusterOptions, NodeLimits, TlsFiles
+from cluster.options import ClusterOptions, ControlOptions, NodeLimits, TlsFiles
 from cluster.overview import Overview
 from cluster.reports import CopiesReport
 from cluster.requests import (
@@ -94,6 +94,21 @@ async def test_a_node_keeps_its_id_and_cluster_across_a_restart(tmp_path: Path) 
         assert (node.own_id, node.map().cluster) == before
         assert node.members()[0].generation.number == 2
         await until(lambda: node.statistics().table.batches)
+
+
+async def test_a_compacted_journal_replaces_the_old_one(tmp_path: Path) -> None:
+    options = evolve(options_for(tmp_path), control=ControlOptions(journal_rewrite_bytes=1000))
+    files = CrashableFileSystem()
+    async with running(options, files) as node:
+        await node.request(Form())
+        names, number = files.names(), 0
+        while files.names() == names:
+            number += 1
+            await node.request(SetSetting("last", str(number).zfill(200)))
+        before = node.own_id, node.map().cluster, node.map().settings
+    async with running(options, files.crash_clone(Random(1), "dropped")) as node:
+        await until(lambda: node.map() and node.map().settings == before[2])
+        assert (node.own_id, node.map().cluster) == before[:2]
 
 
 async def test_two_nodes_meet_change_the_map_and_part(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -38,9 +39,11 @@ from storage.filenames import table_name
 from storage.keys import PACK_SHORT_KEY, keyspace_id_of
 from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
+from storage.snapshots import Snapshots
 from storage.sstable.metadata import decode_metadata
 from storage.wakeup import Wakeup
 from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.failing_files import FailWhile
 from tests.sim.replication.maps import Maps, first_slot
 
 KEYS = {1: 150, 2: 50, 3: 0}
@@ -266,6 +269,39 @@ async def test_a_snapshot_that_is_damaged_on_the_senders_disk_is_made_again(
         await pair.run_to_end()
         assert pair.b.records() == pair.a.records()
         assert "the file of a snapshot is damaged" in caplog.text
+
+
+async def test_a_snapshot_that_cannot_be_installed_is_removed_and_fetched_again(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running() as pair:
+        await pair.run_halfway()
+        fault = FailWhile(errno.EIO, lambda call, name: call != "read" and name.endswith(".wal"))
+        pair.b.files.on_call = fault
+        await pair.run_until(lambda: "Partition 1 cannot be copied" in caplog.text)
+        fault.active = False
+        await pair.run_to_end()
+        assert pair.b.records() == pair.a.records()
+        levels = pair.b.engine.statistics().levels
+        assert len(pair.b.tables()) == sum(level.tables for level in levels)
+
+
+@pytest.mark.parametrize("work", ["count_error", "reclaim"])
+async def test_work_in_the_background_is_repeated_after_a_disk_error(
+    autojump_clock: MockClock, work: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail_once(*_: object) -> None:
+        monkeypatch.setattr(Snapshots, work, original)
+        raise OSError(errno.EIO, "Input/output error")
+
+    original = getattr(Snapshots, work)
+    monkeypatch.setattr(Snapshots, work, fail_once)
+    async with running() as pair:
+        pair.want("B")
+        await pair.run_to_end("B")
+        await pair.run_until(lambda: not pair.a.tables())
+        assert getattr(Snapshots, work) is original
+        assert {n: group.log.counts.keys for n, group in pair.b.core.groups.items()} == KEYS
 
 
 @pytest.mark.parametrize("other", ["arrives", "is cancelled", "is lost"])

@@ -54,6 +54,15 @@ def test_parts_are_appended_as_one(
     assert file.position == 8
 
 
+def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, whole = OsFileSystem(str(tmp_path)).create("a"), os.pwrite
+    monkeypatch.setattr(os, "pwrite", lambda number, data, offset: whole(number, data[:3], offset))
+    for data in (b"ab", b"cdefghij", b"k"):
+        file.append(data)
+    assert file.read_at(0, 100) == b"abcdefghijk"
+    file.close()
+
+
 def test_preallocated_bytes_are_zeros(tmp_path: Path) -> None:
     """Reserving makes the file that long and leaves what was written."""
     files = OsFileSystem(str(tmp_path))

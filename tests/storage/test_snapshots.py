@@ -17,8 +17,8 @@ from attrs import evolve
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import EntryKind, KeyCounts, encode_effects, encode_entry
-from storage.errors import CorruptionError, StorageError
-from storage.filenames import table_name
+from storage.errors import CorruptionError, GroupChangedError, StorageError, WriteRefusedError
+from storage.filenames import segment_name, table_name
 from storage.group_state import GroupState, SplitPart, encode_split, key_ranges
 from storage.keys import PACK_SHORT_KEY
 from storage.options import StorageOptions
@@ -510,3 +510,106 @@ async def test_a_group_that_replaces_a_fresh_snapshot_sends_its_own_state_and_re
         assert snapshot.state == target.groups.logs[2].state()
         await install(source, snapshot, contents)
         assert live(source, 2) == live(target, 2)
+
+
+@pytest.mark.parametrize("damage", ["a bit", "zeros", "the end"])
+async def test_damaged_entries_are_never_read_for_a_replica(
+    damage: str, autojump_clock: trio.testing.MockClock
+) -> None:
+    """They are reported as gone, so the replica gets a snapshot instead of waiting."""
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [2], 6)
+        log = engine.groups.logs[2]
+        entries = engine.groups.read_tail({log: 1}, 1 << 20)
+        await engine.flush()
+        name = min(name for name in files.names() if name.endswith(".wal"))
+        file, offset = files.open_append(name), files.read(name).index(entries[3])
+        if damage == "a bit":
+            file.write_at(offset + len(entries[3]) - 1, bytes([entries[3][-1] ^ 1]))
+        elif damage == "zeros":
+            file.write_at(offset - 20, bytes(200))
+        else:
+            file.truncate(offset)
+        found: list[bytes] = []
+        for _ in entries:
+            if log.start <= len(found) < log.last:
+                found += engine.groups.read_tail({log: len(found) + 1}, 1 << 20)
+        assert found == entries[: len(found)] and len(found) < 4 <= log.start
+
+
+@pytest.mark.parametrize("reason", ["an I/O error", "a trimmed log"])
+async def test_a_failed_repair_changes_nothing_and_leaves_no_files(
+    reason: str, autojump_clock: trio.testing.MockClock
+) -> None:
+    rng, files = Random(7), CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, rng, [2], 5)
+        snapshot, contents = await make(engine)
+        await write(engine, rng, [2], 5)
+        await engine.flush()
+        await trio.sleep(1)
+        log, before = engine.groups.logs[2], (live(engine, 2), files.names())
+        received = await receive(engine, snapshot, contents)
+        if reason == "a trimmed log":
+            log.forget(log.applied - 1)
+        else:
+            files.on_call = FailWhile(errno.EIO, lambda call, it: call != "read" and ".wal" in it)
+        with trio.fail_after(60), pytest.raises(StorageError):
+            await engine.snapshots.repair(log, received)
+        await engine.snapshots.remove(received)
+        assert live(engine, 2) == before[0]
+        assert {name for name in files.names() if name.endswith(".sst")} <= set(before[1])
+
+
+async def test_a_snapshot_must_leave_room_for_the_log(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [2], 5)
+        snapshot, contents = await make(engine)
+        files.capacity = sum(map(files.size, files.names())) + sum(map(len, contents)) + 4096
+        with pytest.raises(WriteRefusedError, match="no room"):
+            await engine.snapshots.receive(snapshot)
+
+
+async def test_a_failed_sync_of_a_whole_sealed_segment_keeps_the_states_of_its_groups(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files, replication_backlog_mb=0) as engine:
+        await write(engine, Random(1), [1, 2], 8)
+        await trio.sleep(1)
+        store = engine.store
+        assert store.seal()
+        store.note_spare(store.log.reserve(store.log.spare_name()))
+        log, key = engine.groups.logs[2], PACK_SHORT_KEY[1](3, 0, b"k")
+        entry = encode_effects(2, 1, log.last + 1, 99, [(key, encode_string(99, b""))])
+        engine.groups.append([log], [entry])
+        engine.groups.apply(log, log.last)
+        sealed = "sync", segment_name(store.log.writer.number)
+        files.on_call = FailWhile(errno.EIO, lambda *call: call == sealed)
+        assert store.seal()
+        await trio.sleep(5)
+        assert engine.statistics().sync_failures == 1
+        await write(engine, Random(1), [1], 1)
+        await engine.flush()
+        expected = log.applied, live(engine, 2)
+    async with running(files.crash_clone(Random(1), "dropped")) as engine:
+        assert (engine.groups.logs[2].applied, live(engine, 2)) == expected
+
+
+async def test_no_backup_is_made_of_a_group_that_does_not_commit_or_is_gone(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async with running(CrashableFileSystem()) as engine:
+        await write(engine, Random(1), [2], 3)
+        log = engine.groups.logs[2]
+        engine.groups.append([log], [encode_effects(2, 1, log.last + 1, 9, [])])
+        with trio.fail_after(60), pytest.raises(WriteRefusedError, match="does not commit"):
+            await engine.backups.pin_group(log).__aenter__()
+        engine.groups.apply(log, log.last)
+        engine.groups.drop(log)
+        with pytest.raises(GroupChangedError):
+            await engine.backups.pin_group(log).__aenter__()

@@ -107,8 +107,8 @@ def test_a_large_batch_logs_only_the_last_value_of_a_key() -> None:
     store = open_store(files, 1 << 22)
     batch = WriteBatch()
     for version in range(1, 21):
-        batch.put(b"\x01log", encode_string(version, bytes(20_000 * version)))
         batch.put(b"\x01count", encode_string(version, b"%d" % version))
+        batch.put(b"\x01log", encode_string(version, bytes(20_000 * version)))
     end = store.commit(batch)
     assert end < 450_000
     assert encode_string(20, bytes(400_000)) == store.get(b"\x01log")

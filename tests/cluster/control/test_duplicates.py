@@ -48,3 +48,16 @@ def test_a_process_that_the_map_does_not_record_cannot_dispute_an_id() -> None:
         )
     )
     assert state.serving_map is not None
+
+
+def test_a_moved_node_serves_although_its_old_address_neither_answers_nor_refuses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = formed()
+    old, other, _ = world.machines
+    world.world.crash(old, "kept")
+    monkeypatch.setattr(world.network, "_break", lambda *_: None)
+    moved = start_copy(world, old)
+    world.run_until(lambda: moved.state.is_disputed)
+    world.run_until(lambda: map_of(other).members[old.node].endpoint == moved.port.endpoint, 60.0)
+    world.run_until(world.is_agreed)

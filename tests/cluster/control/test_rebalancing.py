@@ -26,6 +26,7 @@ from cluster.reports import DiskReport, NodeReport, PartitionReport
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
+from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import SimulatedMachine
 
 BY_HAND = ControlOptions(is_auto_rebalance=False)
@@ -142,6 +143,23 @@ def test_a_member_that_leaves_is_emptied_and_removed() -> None:
     world.run_until(lambda: leaving.node != node, 60.0)
     total = sum(led_by(world, machine) for machine in world.machines[:3])
     assert total == SLOT_COUNT
+
+
+def test_an_empty_node_at_the_address_of_a_dead_member_takes_its_place() -> None:
+    world = CalmWorld(4)
+    world.meet()
+    asked, *_, machine = world.machines
+    old = machine.node
+    assert old is not None
+    held = {p.number for p in map_of(asked).partitions.values() if old in p.voters}
+    world.world.crash(machine, "kept")
+    world.world.is_honest = False  # gossip for the old member reaches the new one
+    machine.disk = CrashableFileSystem()
+    world.world.start(machine)
+    world.must(machine, r.Meet((asked.port.endpoint,)))
+    world.run_until(lambda: old in map_of(asked).removed and is_still(world), 120.0)
+    partitions = map_of(asked).partitions.values()
+    assert {p.number for p in partitions if machine.node in p.voters} == held
 
 
 def test_the_leader_of_an_oversized_partition_splits_it() -> None:

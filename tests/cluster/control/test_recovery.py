@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from attrs import evolve
 
@@ -22,6 +24,7 @@ from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT
+from cluster.transport.messages import MapReply, decode_message
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import SimulatedMachine
@@ -284,6 +287,27 @@ def test_a_live_member_that_joined_later_is_not_left_out(monkeypatch: pytest.Mon
     world.must(asked, r.Meet((new.port.endpoint,)))
     world.run(2.0)
     assert f"{new.port.endpoint} has joined" in world.refused(asked, r.ShowLoss(nodes))
+
+
+def test_no_recovery_starts_from_a_map_that_is_older_than_that_of_a_remaining_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = formed(5)
+    *gone, ahead, behind = world.machines
+    world.world.crash(behind, "kept")
+    world.must(ahead, SetSetting("color", "red"))
+    world.run_until(world.is_agreed)
+    nodes = lose(world, gone)
+    send = world.world._send
+
+    def send_no_map(*arguments: Any) -> None:
+        if not isinstance(decode_message(arguments[-1]), MapReply):
+            send(*arguments)
+
+    monkeypatch.setattr(world.world, "_send", send_no_map)
+    world.world.start(behind)
+    world.run(30.0)
+    assert "has a newer map" in world.refused(behind, r.ShowLoss(nodes))
 
 
 def test_a_lost_node_that_no_remaining_map_knows_serves_nothing_when_it_returns() -> None:
