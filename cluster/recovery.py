@@ -70,6 +70,7 @@ _SEARCHED_MAX = 16
 #: The `leaderless_ms` of a node that is about to recover. Older builds also wait if they get it.
 _RECOVERING_MS = 1
 _REMOVED_ALREADY = Done("these nodes have been removed already")
+_MEMBERS_CHANGED = "ERR the members have changed meanwhile; try again"
 _MAY_BE_CUT_OFF = (
     "Make sure that these nodes are stopped. If they are only cut off, they may still accept "
     "writes, which are then lost. In that case, repair the network instead."
@@ -306,7 +307,7 @@ class Recovery:
             self._conclude_reset(request_id, survey)
             return
         if current is None or not current.members.keys() >= set(survey.lost):
-            state.outbox.refuse(request_id, "ERR the members have changed meanwhile; try again")
+            state.outbox.refuse(request_id, _MEMBERS_CHANGED)
             return
         leaderless_ms = [reply.leaderless_ms for reply in survey.replies.values()]
         leaderless_ms.append(state.log.leaderless_ms(state.now))
@@ -351,6 +352,8 @@ class Recovery:
         self, survey: _Survey, current: ClusterMap, leaderless_ms: list[int | None]
     ) -> str:
         """Returns an error if this node must not create a successor cluster now."""
+        if current.members.keys() - {*survey.asked, *survey.lost, self._state.own_id}:
+            return _MEMBERS_CHANGED
         for node, endpoint in sorted(survey.asked.items()):
             reply = survey.replies.get(node)
             if reply is None:

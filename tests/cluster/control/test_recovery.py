@@ -310,6 +310,36 @@ def test_no_recovery_starts_from_a_map_that_is_older_than_that_of_a_remaining_me
     assert "has a newer map" in world.refused(behind, r.ShowLoss(nodes))
 
 
+def test_a_map_that_arrives_during_the_survey_adds_no_member_that_was_not_asked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = formed(5)
+    *gone, ahead, behind = world.machines
+    world.world.crash(behind, "kept")
+    new = world.world.add(world.options)
+    world.meet(new)
+    nodes = lose(world, [*gone, new])[:-1]
+    send, held = world.world._send, []
+
+    def hold_maps(*arguments: Any) -> None:
+        if isinstance(decode_message(arguments[-1]), MapReply):
+            held.append(arguments)
+        else:
+            send(*arguments)
+
+    monkeypatch.setattr(world.world, "_send", hold_maps)
+    world.world.start(behind)
+    world.run(30.0)
+    held.clear()
+    world.run_until(lambda: bool(held))
+    monkeypatch.undo()
+    send(*held[0])
+    world.world.pause(ahead, 0.3)
+    text = world.refused(behind, AcceptLoss(nodes, map_of(ahead).epoch))
+    assert "members have changed" in text
+    assert f"{new.port.endpoint} does not answer" in world.refused(behind, r.ShowLoss(nodes))
+
+
 def test_a_lost_node_that_no_remaining_map_knows_serves_nothing_when_it_returns() -> None:
     world, new, nodes = miss_a_join(5, 2, is_new_lost=True)
     asked, former = world.world.running()[0], new.node
