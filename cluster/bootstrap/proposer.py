@@ -252,7 +252,7 @@ class Proposer:
         cluster may never form.
         """
         state = self._state
-        if self._requests or not any(reply.is_bound for reply in self._replies.values()):
+        if not any(reply.is_bound for reply in self._replies.values()):
             return False
         if state.now - self._postponed_since >= state.options.abort_s:
             self._postponed_since = state.now

@@ -11,7 +11,7 @@ from cluster.identity import NodeId
 from cluster.metadata.commands import AssignSlots, SetReplicates
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
-from cluster.requests import Answer, Done, Meet
+from cluster.requests import Answer, Done, Form, Meet
 from cluster.slots import SlotSet
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.sim.cluster_world import SimulatedMachine
@@ -113,4 +113,18 @@ def test_nodes_that_are_met_during_the_first_election_form_no_second_cluster() -
     world.run_until(lambda: first.state.bootstrap.is_busy)
     for machine in late:
         world.world.ask(machine, meet)
+    world.run_until(world.is_agreed)
+
+
+@pytest.mark.parametrize("gap_ms", range(4))
+def test_form_on_all_connected_nodes_gives_one_cluster(gap_ms: int) -> None:
+    world = CalmWorld(3)
+    first, *others = world.machines
+    for machine in others:
+        world.world.ask(machine, Meet((first.port.endpoint,)))
+    while any(len(machine.state.live_members()) < 3 for machine in world.machines):
+        world.run(0.001)
+    for machine in world.machines:
+        world.world.ask(machine, Form())
+        world.run(gap_ms / 1000)
     world.run_until(world.is_agreed)
