@@ -100,8 +100,9 @@ def make_cluster_plan(
         if not down:
             changes.append(PlannedChange(number, new))
         elif down <= set(current.remote_of(new)):
-            possible = _without_remote_moves(current, old[number], new)
-            if possible != old[number]:
+            if (possible := _without_remote_moves(current, old[number], new)) is None:
+                waiting[number] = old[number]
+            elif possible != old[number]:
                 changes.append(PlannedChange(number, possible))
     changes += [PlannedChange(*pair) for pair in repairs(current, waiting, live).items()]
     notes = (*_obstacles(awaited, too_small, len(waiting)), *_notes(current, takers, len(pinned)))
@@ -132,14 +133,19 @@ def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> b
     return name == current.home_datacenter or is_chosen
 
 
-def _without_remote_moves(current: ClusterMap, old: Placements, new: Placements) -> Placements:
-    """Returns only the change at home, which must not wait for another datacenter."""
+def _without_remote_moves(
+    current: ClusterMap, old: Placements, new: Placements
+) -> Placements | None:
+    """Returns only the change at home, which must not wait for another datacenter.
+
+    Returns None if a node would stay under its former datacenter. Only a repair may do that.
+    """
     home = current.home_datacenter
     nodes = replicas_in(new, home)
     lists = {**dict(old), home: nodes}
-    # The map rejects a whole plan that lists a node under its former datacenter.
-    is_valid = all(current.members[n].datacenter == name for name in lists for n in lists[name])
-    return tuple(sorted(lists.items())) if nodes and is_valid else old
+    if any(current.members[n].datacenter != name for name in lists for n in lists[name]):
+        return None
+    return tuple(sorted(lists.items())) if nodes else old
 
 
 def copies_to_drop(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) -> tuple[int, ...]:

@@ -129,6 +129,16 @@ def test_a_voter_is_replaced_while_a_remote_copy_waits(name: str, is_lost: bool)
     assert make_cluster_plan(current, current.members).is_empty
 
 
+@pytest.mark.parametrize("name", ["dc1", "east"])
+def test_a_voter_is_replaced_while_a_remote_copy_awaits_a_node_that_is_down(name: str) -> None:
+    current = settled(cluster_with("dc1", "dc2", "dc2"), c.SetCopies("dc2", 1))
+    current = run(current, restart(4, name), c.AcceptLoss((node_id(0),), current.epoch))
+    live = set(current.members) - {node_id(5)}
+    current = finish_moves(run(current, make_cluster_plan(current, live).command))
+    assert {len(current.voters_of(p)) for p in current.partitions.values()} == {3}
+    assert remote_counts(current) == {1}
+
+
 def test_a_voter_is_replaced_while_another_one_waits() -> None:
     current = settled(cluster_with(), restart(0, "east"), drain(1))
     assert has_voters(current, 0, 1, 2)
