@@ -57,11 +57,13 @@ def repairs(
     return {
         number: new
         for number, spread in spread_partitions(current, takers, old=waiting, pinned={}).items()
-        if (new := _repaired(current, waiting[number], spread)) != waiting[number]
+        if (new := _repaired(current, waiting[number], spread, live)) != waiting[number]
     }
 
 
-def _repaired(current: ClusterMap, old: Placements, spread: Placements) -> Placements:
+def _repaired(
+    current: ClusterMap, old: Placements, spread: Placements, live: Collection[NodeId]
+) -> Placements:
     """Takes new nodes from `spread`. No datacenter with data gets fewer nodes."""
     lists, members, home = dict(old), current.members, current.home_datacenter
     here = leading_datacenter(old, home)
@@ -73,8 +75,8 @@ def _repaired(current: ClusterMap, old: Placements, spread: Placements) -> Place
         if not count:
             lists[name] = tuple(node for node in kept if members[node].datacenter == name)
         elif added := offered[: max(0, count - len(kept))]:
-            emptied = tuple(node for node in nodes if node not in kept)
-            lists[name] = kept + added + emptied[len(added) :]
+            emptied = sorted((n for n in nodes if n not in kept), key=lambda n: n in live)
+            lists[name] = (*kept, *added, *emptied[len(added) :])
     return tuple(sorted((name, nodes) for name, nodes in lists.items() if nodes))
 
 

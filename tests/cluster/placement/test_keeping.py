@@ -147,6 +147,14 @@ def test_a_voter_is_replaced_while_another_one_waits() -> None:
     assert has_voters(settled(current), 0, 2, 3)
 
 
+@pytest.mark.parametrize("down", [1, 2])
+def test_a_repair_replaces_an_emptied_node_that_is_down_first(down: int) -> None:
+    current = run(cluster_with(), restart(0, "east"), drain(1), drain(2), c.AddMember(capable(3)))
+    live = set(current.members) - {node_id(down)}
+    current = run(current, make_cluster_plan(current, live).command)
+    assert has_voters(finish_moves(current), *{0, 1, 2, 3} - {down})
+
+
 def test_remote_copies_are_restored_while_a_voter_waits() -> None:
     current = settled(cluster_with("dc2", "dc2"), c.SetCopies("dc2", 1))
     current = settled(current, restart(0, "east"))
