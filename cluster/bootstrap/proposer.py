@@ -105,7 +105,10 @@ class Proposer:
             self._fail(f"no answer from {', '.join(sorted(self._unprepared))}")
 
     def form(self, request_id: int) -> None:
-        """Proposes without further delay. The request is answered when the cluster is formed."""
+        """Proposes at once, unless other nodes are forming a cluster.
+
+        The request is answered when this node is in a cluster.
+        """
         state = self._state
         own = state.live.get(state.own)
         if state.durable.cluster is not None:

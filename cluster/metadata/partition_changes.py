@@ -28,7 +28,6 @@ from cluster.metadata.values import (
     ClusterMap,
     MapMember,
     MapPartition,
-    MemberState,
     Placements,
     leader_in,
     leading_datacenter,
@@ -68,7 +67,7 @@ def with_empty_partitions(
     slots = dict(enumerate(pieces, current.next_partition))
     placements = spread_partitions(
         current,
-        [member for member in storing if member.state is MemberState.ACTIVE] or storing,
+        [member for member in storing if member.is_taking] or storing,
         old=dict.fromkeys(slots, ()),
         pinned={} if owner is None else dict.fromkeys(slots, owner),
     )
@@ -263,7 +262,8 @@ def move_slots(current: ClusterMap, command: commands.MoveSlots) -> ClusterMap:
     owner = current.members[command.node]
     require(
         may_own(current, owner, command.slots),
-        f"Target node is in datacenter {owner.datacenter}, so the slots would lose copies",
+        f"Target node has changed its datacenter, or {owner.datacenter} has too few active nodes, "
+        "so the slots would lose copies",
     )
     # Pin all partitions. Otherwise the next plan would restore the former balance with other
     # slots, and a node that was emptied for `redis-cli --cluster del-node` would fill up again.

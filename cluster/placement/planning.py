@@ -327,7 +327,7 @@ def _obstacles(awaited: Iterable[NodeId], too_small: Iterable[str], waiting: int
         )
     if waiting:
         yield (
-            f"{waiting} partitions wait, because a move would leave them with fewer copies. "
+            f"{waiting} partitions wait and are not balanced, so that they keep their copies. "
             "meridian-ctl status names the cause."
         )
 

@@ -257,7 +257,7 @@ def _key_near(
 ) -> bytes | None:
     """Returns a random key of the first non-empty slots from `slot` on, or None.
 
-    The first slot follows the last one. Examines at most `examined_max` records.
+    The search wraps around after the last slot. Examines at most `examined_max` records.
     """
     current = -1
     keys: list[bytes] = []

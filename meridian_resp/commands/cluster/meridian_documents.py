@@ -365,7 +365,7 @@ def plan_document(
             for node in cluster_map.members
         ],
         "names": _names(cluster_map),
-        # The notes advise changes of the map.
+        # The plan's notes suggest commands that need a majority.
         "notes": [lost] if (lost := _lost_majority(port)) else plan.notes,
     }
 

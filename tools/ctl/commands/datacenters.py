@@ -152,7 +152,7 @@ def _require_placed_in(cluster: Cluster, home: str) -> None:
         raise Failure(
             f"the slots {slots} are placed outside {home}. Do not stop the old home yet. Run"
             f" `meridian-ctl settings unpin {slots}` and `meridian-ctl commit --wait`, and repeat"
-            " this command"
+            f" this command. If a node has changed its `datacenter`, restart it in {home} first"
         )
 
 
