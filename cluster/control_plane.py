@@ -362,8 +362,8 @@ class ControlPlane:
                 break
         self._recovery.leave_if_lost()
         saves = state.outbox.saves
-        has_grown = saves.has_grown(state.options.journal_rewrite_bytes)
-        if not state.is_ended and (state.bootstrap.durable.drop_obsolete_proposal() or has_grown):
+        is_due = saves.needs_rewrite(state.options.journal_rewrite_bytes)
+        if not state.is_ended and (state.bootstrap.durable.drop_obsolete_proposal() or is_due):
             parts = (state.bootstrap.durable, state.log, state.groups, self._old_copies)
             saves.rewrite([record for part in parts for record in part.records()])
 

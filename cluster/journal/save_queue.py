@@ -65,8 +65,13 @@ class SaveQueue:
         else:
             action(now)
 
-    def has_grown(self, bytes_min: int) -> bool:
-        """Returns whether a rewrite of the journal is worth its cost."""
+    def needs_rewrite(self, bytes_min: int) -> bool:
+        """Returns whether the journal has grown enough for a rewrite, or a write has failed.
+
+        A retry without a rewrite must read the current file, which may be damaged.
+        """
+        if self.is_failing and not any(save.is_rewrite for save in self._saves):
+            return True
         return self._grown_bytes > max(bytes_min, 2 * self._rewritten_bytes)
 
     def rewrite(self, records: Sequence[Record]) -> None:

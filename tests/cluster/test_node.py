@@ -14,6 +14,7 @@ from attrs import evolve
 
 from cluster.errors import ClusterError, ClusterStopped
 from cluster.identity import Endpoint
+from cluster.journal.file_format import HEADER_BYTES
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.reserve import RESERVE_BYTES
 from cluster.journal.state_directory import open_state
@@ -177,6 +178,27 @@ async def test_a_node_reports_that_its_journal_cannot_be_written(tmp_path: Path)
         fault.active = False
         await until(lambda: answers)
         assert not await troubles()
+
+
+async def test_a_damaged_journal_is_replaced_from_memory_after_a_failed_write(
+    tmp_path: Path,
+) -> None:
+    files, answers = CrashableFileSystem(), []
+    async with running(options_for(tmp_path), files) as node:
+        await node.request(Form())
+        await node.request(SetSetting("a", "1"))
+        (name,) = [name for name in files.names() if name.startswith("journal")]
+        with closing(files.open_append(name)) as file:
+            file.write_at(HEADER_BYTES, b"damage")
+        fault = break_disk(files)
+        node.request_nowait(SetSetting("b", "2"), answers.append)
+        await until(lambda: node.statistics().journal.failures)
+        fault.active = False
+        await until(lambda: answers)
+        assert isinstance(answers[0], Done)
+    async with running(options_for(tmp_path), files) as node:
+        await node.request(SetSetting("c", "3"))
+        assert node.map().settings == {"a": "1", "b": "2", "c": "3"}
 
 
 async def test_a_node_starts_and_saves_on_a_full_disk(tmp_path: Path) -> None:

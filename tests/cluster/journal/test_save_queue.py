@@ -35,10 +35,10 @@ def test_actions_run_in_order_when_the_records_before_them_are_durable() -> None
 def test_a_rewrite_replaces_earlier_records_but_not_their_actions() -> None:
     queue, done = SaveQueue(), []
     queue.add([A], done.append)
-    assert queue.has_grown(10)
+    assert queue.needs_rewrite(10)
     queue.rewrite([B])
     queue.add([C])
-    assert not queue.has_grown(10)
+    assert not queue.needs_rewrite(10)
     write = queue.next_write()
     queue.complete(write, 5.0)
     assert (write.records, write.is_rewrite, done, queue.queued_bytes) == ((B, C), True, [5.0], 0)
