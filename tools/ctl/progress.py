@@ -75,6 +75,12 @@ def troubles_line(status: Status) -> Line:
     return Line("\n".join(lines), {"troubles": status.troubles})
 
 
+def note_lines(plan: Plan) -> Iterator[Line]:
+    """Yields what the plan leaves out, and why."""
+    for note in plan.notes:
+        yield Line(f"note: {note}", {"event": "note", "text": note})
+
+
 def wait_applied(cluster: Cluster, outcome: Document, pace: Pace) -> None:
     """Waits until the server's own map has a change, or until the server has no map.
 
@@ -123,8 +129,7 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
         if status.moves.items:
             yield from bar.update(status)
         elif _is_idle(plan := _automatic_plan(cluster)) and status.is_served:
-            for note in plan.notes:
-                yield Line(f"note: {note}", {"event": "note", "text": note})
+            yield from note_lines(plan)
             yield Line("no more partitions to move", {"epoch": plan.epoch, "is_settled": True})
             return
         yield from bar.explain(status)

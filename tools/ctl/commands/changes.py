@@ -21,6 +21,7 @@ from tools.ctl.progress import (
     Pace,
     drain_line,
     moves_lines,
+    note_lines,
     wait_applied,
     wait_drained,
     wait_settled,
@@ -243,6 +244,7 @@ def run_commit(options: argparse.Namespace) -> Iterator[Line]:
         if options.wait:
             wait_applied(cluster, document, Pace())
             yield from watch_moves(cluster, Pace())
+            yield from note_lines(cluster.plan())
         elif (moves := cluster.status().moves).items:
             yield Line(next(moves_lines(moves, {}, 0)), {"moving": len(moves.items)})
 

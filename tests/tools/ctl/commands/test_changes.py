@@ -136,6 +136,13 @@ def test_without_an_epoch_the_current_plan_is_committed(
     assert cluster.asked == [CommitPlan(1)]
 
 
+def test_a_commit_that_waits_names_what_the_plan_leaves_out(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    code, lines, _ = ran(fake_cluster(first_map(1)), capsys, "commit", "--wait")
+    assert (code, lines[-1]) == (0, "note: There are active members for only 1 of 3 copies.")
+
+
 def test_a_map_that_moved_on_refuses_the_plan(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = fake_cluster(first_map(3))
     cluster.answer = lambda request: RequestRefused("the map has moved on to epoch 16")
