@@ -19,7 +19,7 @@ from cluster.control_state import ControlState
 from cluster.identity import NodeId
 from cluster.metadata import commands, failover
 from cluster.metadata.partition_changes import apply_wanted_owners, splittable
-from cluster.metadata.values import ClusterMap, MemberState
+from cluster.metadata.values import ClusterMap, MemberState, leader_in
 from cluster.placement.planning import (
     copies_to_drop,
     live_members,
@@ -31,6 +31,7 @@ from cluster.placement.planning import (
 )
 from cluster.reporting import Reporting
 from cluster.reports import NodeReport
+from cluster.slots import SlotSet
 
 #: Cluster-wide setting, `yes` or `no`; overrides the option of the node.
 AUTO_REBALANCE = "auto-rebalance"
@@ -124,7 +125,8 @@ class Rebalancing:
                 return recall
             if owners_stable_s < OWNERS_SETTLE_S:
                 return None
-            if apply_wanted_owners(current, commands.ApplyWantedOwners()) != current:
+            if (after := apply_wanted_owners(current, commands.ApplyWantedOwners())) != current:
+                self._log_dropped_owners(current, after)
                 return commands.ApplyWantedOwners()
         if members_stable_s < options.rebalance_settle_s:
             return None
@@ -132,6 +134,18 @@ class Rebalancing:
         chosen = current.settings.get(AUTO_REBALANCE)
         is_automatic = options.is_auto_rebalance if chosen is None else chosen == "yes"
         return self._plan(current, live) if is_automatic else None
+
+    def _log_dropped_owners(self, before: ClusterMap, after: ClusterMap) -> None:
+        home, partitions = after.home_datacenter, after.partitions.values()
+        for node, slots in before.wanted_owners.items():
+            led = SlotSet.union(p.slots for p in partitions if leader_in(p.target, home) == node)
+            if dropped := slots - led - after.wanted_owners.get(node, SlotSet()):
+                text = (
+                    f"Slots {dropped} do not move to node {node}, despite CLUSTER SETSLOT or "
+                    "ADDSLOTS. The node is no longer active, or they would lose copies in its "
+                    "datacenter. See meridian-ctl status"
+                )
+                self._state.outbox.log(logging.WARNING, text)
 
     def _fresh_reports(self, current: ClusterMap) -> Mapping[NodeId, NodeReport]:
         """Returns the reports that were collected under this map, and asks for new ones."""

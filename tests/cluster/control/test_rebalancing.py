@@ -183,6 +183,24 @@ def test_wanted_owners_are_applied_after_a_pause() -> None:
     assert len(map_of(world.machines[0]).partitions) == 129
 
 
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_slots_that_cannot_go_to_their_wanted_owner_are_logged(is_drained: bool) -> None:
+    world, lines = CalmWorld(2, options=BY_HAND), list[str]()
+    world.meet()
+    late = world.world.add(BY_HAND)
+    world.meet(late)
+    asked, owner = world.machines[0], late.node
+    assert owner is not None
+    world.world.network.print_line = lines.append
+    world.must(asked, MoveSlots(SlotSet.of(range(20)), owner))
+    if is_drained:
+        world.must(asked, SetMemberState(owner, MemberState.DRAINING))
+    world.run(10.0)
+    warnings = [line for line in lines if "despite CLUSTER SETSLOT" in line]
+    assert (led_by(world, late), len(warnings)) == ((0, 1) if is_drained else (20, 0))
+    assert all(f"Slots 0-19 do not move to node {owner}" in line for line in warnings)
+
+
 @pytest.mark.parametrize("home", ["dc1", "dc2"])
 def test_a_reshard_never_takes_slots_out_of_the_home(home: str) -> None:
     """The first copies or a switchover come before the new owners are applied."""
