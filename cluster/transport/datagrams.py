@@ -25,6 +25,10 @@ logger = logging.getLogger(__name__)
 
 #: The size limit of UDP.
 _DATAGRAM_BYTES_MAX = 1 << 16
+_OTHER_FAMILY = (
+    "Node %s has no IPv%d address, so this node cannot gossip with it. Set gossip-bind so that all"
+    " nodes use IPv4, or all use IPv6"
+)
 
 
 def bind_datagrams(address: str, port: int) -> socket.socket:
@@ -63,6 +67,7 @@ class Datagrams:
         self._sealer = Sealer(self._key, identity.node, identity.generation)
         self._opener = Opener(self._key, identity.node)
         self._refusals = Refusals(options.log_interval_s)
+        self._unreachable = Refusals(options.log_interval_s)
         self._sent = self._received = self._bytes_out = self._bytes_in = self._dropped = 0
 
     def renew(self, identity: PeerIdentity) -> None:
@@ -77,7 +82,12 @@ class Datagrams:
             self._dropped += 1
             return False
         is_ipv6 = self._socket.family == socket.AF_INET6
-        address = next((one for one in addresses if (":" in one) == is_ipv6), addresses[0])
+        address = next((one for one in addresses if (":" in one) == is_ipv6), None)
+        if address is None:
+            self._dropped += 1
+            if self._unreachable.count("family", self._monotonic()):
+                logger.warning(_OTHER_FAMILY, endpoint, 6 if is_ipv6 else 4)
+            return False
         sealed = self._sealer.seal(payload)
         try:
             self._socket.sendto(sealed, (address, endpoint.port))

@@ -61,6 +61,17 @@ async def test_a_payload_arrives_with_its_source(pair: tuple[Node, Node]) -> Non
     assert (sent.sent, got.received) == (1, 1) and sent.bytes_out == got.bytes_in > 5
 
 
+def test_a_peer_of_the_other_ip_version_is_logged_once_in_a_while(
+    pair: tuple[Node, Node], caplog: pytest.LogCaptureFixture
+) -> None:
+    node = pair[0]
+    for node.now in (0.0, 0.1, 3600.0):
+        assert not node.datagrams.send(Endpoint("::1", 7400), b"x")
+    assert len(caplog.messages) == 2 and "[::1]:7400 has no IPv4 address" in caplog.messages[0]
+    statistics = node.datagrams.statistics()
+    assert (statistics.dropped, statistics.refused) == (3, {})
+
+
 @pytest.mark.parametrize(
     "endpoint", [Endpoint("a.example", 7400), Endpoint("255.255.255.255", 7400)]
 )
