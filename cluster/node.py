@@ -82,9 +82,9 @@ from storage.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
-_TIMED_OUT: Final = "TIMEOUT the cluster has not agreed in time; the change may still be made"
-_STOPPING: Final = "SHUTDOWN this node is stopping; the change may still be made"
-_RESTARTED: Final = "RESET this node has left its cluster; the change may still be made"
+_TIMED_OUT: Final = "TIMEOUT the cluster has not agreed in time"
+_STOPPING: Final = "SHUTDOWN this node is stopping"
+_RESTARTED: Final = "RESET this node has left its cluster"
 _TOO_MANY: Final = "BUSY too many requests to the cluster are pending"
 
 
