@@ -101,6 +101,8 @@ def voters_wanted(eligible: int) -> int:
 def target_voters(view: VoterView) -> list[NodeId]:
     count = voters_wanted(len(view.eligible))
     voters = sorted(NodeId(node) for node in view.status.configuration.voters)
+    if _needs_voter_outside_home(view, voters):
+        return voters
     fit = [v for v in voters if v in view.eligible and view.conditions[v] is not Condition.DEAD]
     fit.sort(key=lambda node: (node != view.node, not view.is_healthy(node), node))
     kept = fit[:count]
@@ -110,6 +112,21 @@ def target_voters(view: VoterView) -> list[NodeId]:
     chosen = [*kept, *new]
     wanted = [*chosen, *_replaceable(view, voters, fit)[: count - len(chosen)]]
     return _without_crowding(view, wanted) if set(wanted) == set(voters) else wanted
+
+
+def _needs_voter_outside_home(view: VoterView, voters: Sequence[NodeId]) -> bool:
+    """Whether one of three voters is outside the home, and no member at home can replace it.
+
+    It may have restarted with a wrong `datacenter`. Without it, the log would have a single voter.
+    The two at home are a majority, so they do not depend on it.
+    """
+    if not (len(voters) == 3 and len(view.eligible) == 2 and view.eligible.issubset(voters)):
+        return False
+    [node] = set(voters) - view.eligible
+    third = view.map.members.get(node)
+    if third is None or third.is_set_back:
+        return False
+    return Role.REBALANCER in third.roles and third.state is MemberState.ACTIVE
 
 
 def _without_crowding(view: VoterView, voters: list[NodeId]) -> list[NodeId]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
@@ -220,3 +221,27 @@ def test_voters_leave_a_machine_that_has_a_majority() -> None:
     assert machines_of_voters("aaaaabbcc") in ("aabbc", "aabcc")
     assert machines_of_voters("aaaaabbbb") == "aaabb"
     assert machines_of_voters("aaaaaa") == "aaaaa"
+
+
+def with_copies_and_outsiders(count: int, name: str, *outsiders: NodeId) -> ClusterMap:
+    """The outsiders have restarted in this datacenter, and no partition is placed on them."""
+    current = map_of(count)
+    moved = {node: replace(current.members[node], datacenter=name) for node in outsiders}
+    members = {**current.members, **moved}
+    return replace(current, members=members, partitions={}, settings={"copies dc2": "1"})
+
+
+@pytest.mark.parametrize("name", ["typo", "dc2"])
+def test_one_of_three_voters_stays_outside_the_home_until_it_can_be_replaced(name: str) -> None:
+    voters = Configuration.of(N1, N2, N3)
+    current = with_copies_and_outsiders(3, name, N3)
+    assert next_voter_step(view_of(current, voters)) is None
+    drained = with_state(current, N3, MemberState.DRAINING)
+    assert target_voters(view_of(drained, voters)) == [N1]
+    assert target_voters(view_of(with_copies_and_outsiders(4, name, N3), voters)) == [N1, N2, N4]
+
+
+def test_the_home_never_needs_a_voter_outside_it() -> None:
+    current = with_copies_and_outsiders(4, "dc2", N3, N4)
+    assert target_voters(view_of(current, Configuration.of(N1, N3, N4))) == [N1]
+    assert target_voters(view_of(current, Configuration.of(N1))) == [N1]

@@ -115,13 +115,19 @@ def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
 
 
 def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
-    """Returns whether the home has all voters of the metadata log.
+    """Returns whether the home has all voters of the metadata log, or its only two of three.
 
     Raises:
         Failure: they cannot move there, or the asked node cannot confirm it.
     """
     voters = [it for it in nodes if it.is_metadata_voter]
-    if {it.datacenter for it in voters} == {home}:
+    able = [
+        it
+        for it in nodes
+        if it.datacenter == home and it.state == "active" and "rebalancer" in it.roles
+    ]
+    keeps_third = len(voters) == 3 and len(able) == 2 and all(it in voters for it in able)
+    if keeps_third or {it.datacenter for it in voters} == {home}:
         # Only a voter can tell whether a node that has not replied votes.
         silent = [it for it in nodes if it.is_member and it.copies is None]
         unknown = [it for it in silent if it.datacenter != home]
@@ -134,9 +140,7 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
                 " the metadata log. Do not stop the old home yet. Repeat the command with"
                 f" --server and one of these voters: {names}"
             )
-    if not any(
-        it.datacenter == home and it.state == "active" and "rebalancer" in it.roles for it in nodes
-    ):
+    if not able:
         raise Failure(
             f"the leaders are in {home}, but the voters of the metadata log cannot move there."
             f" Do not stop the old home until {home} has an active node with the role rebalancer"

@@ -9,7 +9,14 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.membership.node_metadata import ALL_ROLES, Role
-from cluster.metadata.commands import AcceptLoss, ApplyWantedOwners, MoveSlots, SetCopies, SetHome
+from cluster.metadata.commands import (
+    AcceptLoss,
+    ApplyWantedOwners,
+    MoveSlots,
+    SetCopies,
+    SetHome,
+    UpdateMember,
+)
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import MetadataStatus
 from cluster.metadata.values import ClusterMap
@@ -176,3 +183,22 @@ def test_a_switchover_fails_if_a_partition_is_placed_outside_the_new_home(
     set_metadata_voters(cluster, voters)
     code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
     assert code == 1 and "slots 0-127 are placed outside dc2" in complaint
+
+
+@pytest.mark.parametrize(
+    ("has_spare", "voters", "expected"),
+    [(False, (0, 3, 4), 0), (False, (0, 1, 3), 1), (True, (0, 3, 4), 1)],
+)
+def test_a_switchover_does_not_wait_for_a_third_voter_that_cannot_be_replaced(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    has_spare: bool,
+    voters: tuple[int, ...],
+    expected: int,
+) -> None:
+    current = finish_moves(run(with_copies(), SetHome("dc2")))
+    last = replace(current.members[node_id(5)], roles=ALL_ROLES if has_spare else Role.STORAGE)
+    cluster = fake_cluster(run(current, UpdateMember(last)))
+    set_metadata_voters(cluster, voters)
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
+    assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == expected
