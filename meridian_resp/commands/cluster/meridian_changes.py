@@ -26,7 +26,7 @@ from cluster.metadata.commands import (
 from cluster.metadata.datacenters import PROTOCOL, check_voters
 from cluster.metadata.loss import slots_left_empty
 from cluster.metadata.rejection import CommandRejected
-from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, MemberState
+from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, ClusterMap, MemberState
 from cluster.placement.planning import live_members, voting_datacenter
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
@@ -272,7 +272,21 @@ def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
     old, new = (node_argument(port, word) for word in arguments[2:4])
     if old == new:
         raise CommandError("ERR a node cannot replace itself")
+    _require_placed_in_own_datacenter(map_of(context), (old, new))
     return ask(context, ReplaceMember(old, new), node=old)
+
+
+def _require_placed_in_own_datacenter(current: ClusterMap, nodes: tuple[NodeId, ...]) -> None:
+    """`ReplaceMember` swaps two nodes, so a remote one could get the place of a voter."""
+    for partition in current.partitions.values():
+        for name, placed in partition.target:
+            for member in (current.members[node] for node in nodes if node in placed):
+                if member.datacenter != name:
+                    raise CommandError(
+                        f"ERR node {member.label} is in datacenter {member.datacenter}, but is "
+                        f"still placed in {name}. Restart it in {name} first, or add a node there "
+                        "and use meridian-ctl decommission"
+                    )
 
 
 @command(

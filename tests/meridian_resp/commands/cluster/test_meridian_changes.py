@@ -215,3 +215,15 @@ def test_a_switchover_never_leaves_fewer_voters() -> None:
     for name in ("dc1", "dc2"):
         trio.run(later(prepared(cluster), f"MERIDIAN SWITCHOVER {name}").work)
     assert cluster.asked == [SetHome("dc1"), SetHome("dc2")]
+
+
+@pytest.mark.parametrize("numbers", [(0, 4), (4, 0), (0, 1)])
+def test_a_node_that_has_changed_its_datacenter_takes_no_part_in_a_replacement(
+    numbers: tuple[int, int],
+) -> None:
+    """The new node would take the place of the old one, so a remote node would vote."""
+    moved = UpdateMember(datacenters.capable(0, "dc2"))
+    runner = prepared(fake_cluster(run(datacenters.first_map(), SetCopies("dc2", 3), moved)))
+    with pytest.raises(CommandError, match="is in datacenter dc2, but is still placed in dc1"):
+        later(runner, "MERIDIAN REPLACE {} {}".format(*map(node_id, numbers)))
+    later(runner, f"MERIDIAN REPLACE {node_id(1)} {node_id(2)}")
