@@ -11,6 +11,7 @@ missing copies, and other nodes take the place of emptied ones.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import partial
 
 from cluster.identity import NodeId
 from cluster.metadata.partition_changes import CHECKING_PROTOCOL
@@ -41,7 +42,7 @@ def repairs(
 ) -> dict[int, Placements]:
     """Returns new placements for the waiting partitions that can be repaired.
 
-    Otherwise one misconfigured node would keep all datacenters from restoring lost copies.
+    Otherwise one misconfigured or dead node would keep partitions from restoring lost copies.
     """
     if not waiting or current.protocol < CHECKING_PROTOCOL:
         return {}
@@ -71,13 +72,21 @@ def _repaired(
     for name in lists.keys() | {it for it in current.copies if not would_lead(it, here, home)}:
         nodes, count = replicas_in(old, name), _count(current, old, name)
         kept = tuple(node for node in nodes if members[node].is_taking)
-        offered = tuple(node for node in replicas_in(spread, name) if node not in nodes)
+        offered = [node for node in replicas_in(spread, name) if node not in nodes]
+        offered.sort(key=partial(_closeness, current, kept))
         if not count:
             lists[name] = tuple(node for node in kept if members[node].datacenter == name)
         elif added := offered[: max(0, count - len(kept))]:
             emptied = sorted((n for n in nodes if n not in kept), key=lambda n: n in live)
             lists[name] = (*kept, *added, *emptied[len(added) :])
     return tuple(sorted((name, nodes) for name, nodes in lists.items() if nodes))
+
+
+def _closeness(current: ClusterMap, others: Collection[NodeId], node: NodeId) -> tuple[int, int]:
+    """Returns how many of the others are on the node's machine, and in its rack."""
+    member = current.members[node]
+    machines = [it.machine for n in others if (it := current.members[n]).rack == member.rack]
+    return machines.count(member.machine) if member.machine else 0, len(machines)
 
 
 def _count(current: ClusterMap, placements: Placements, datacenter: str) -> int:

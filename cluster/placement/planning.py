@@ -83,7 +83,7 @@ def make_cluster_plan(
         if partition.is_pinned and leader in owners and _may_stay(current, partition, leader)
     }
     old = {number: partition.target for number, partition in partitions.items()}
-    changes, waiting = [], {}
+    changes, waiting, short = [], {}, {}
     awaited: set[NodeId] = set()
     too_small: set[str] = set()
     for number, spread in spread_partitions(current, takers, old=old, pinned=pinned).items():
@@ -104,7 +104,9 @@ def make_cluster_plan(
                 waiting[number] = old[number]
             elif possible != old[number]:
                 changes.append(PlannedChange(number, possible))
-    changes += [PlannedChange(*pair) for pair in repairs(current, waiting, live).items()]
+        elif _lacks_voters(current, old[number], live):
+            short[number] = old[number]
+    changes += [PlannedChange(*pair) for pair in repairs(current, waiting | short, live).items()]
     notes = (*_obstacles(awaited, too_small, len(waiting)), *_notes(current, takers, len(pinned)))
     return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), notes)
 
@@ -131,6 +133,12 @@ def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> b
     name = current.members[leader].datacenter
     is_chosen = not current.copies and leader in replicas_in(partition.target, name)
     return name == current.home_datacenter or is_chosen
+
+
+def _lacks_voters(current: ClusterMap, placements: Placements, live: Collection[NodeId]) -> bool:
+    """Whether a voter is missing, or is both down and emptied."""
+    voters = voters_wanted(placements, current.home_datacenter)
+    return sum(n in live or current.members[n].is_taking for n in voters) < current.replicas
 
 
 def _without_remote_moves(

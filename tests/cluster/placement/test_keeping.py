@@ -198,3 +198,38 @@ def test_slots_are_recalled_only_to_a_node_that_the_map_accepts() -> None:
     while recall := slots_to_recall(current):
         current = run(current, recall)
     assert not run(current, c.ApplyWantedOwners()).wanted_owners
+
+
+def in_racks(racks: str) -> ClusterMap:
+    members = [replace(capable(number), rack=rack) for number, rack in enumerate(racks)]
+    return initial_map(initial_of(members))
+
+
+def planned_without(current: ClusterMap, down: int) -> ClusterMap:
+    live = set(current.members) - {node_id(down)}
+    return finish_moves(run(current, make_cluster_plan(current, live).command))
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+def test_a_node_that_is_down_does_not_hold_up_restoring_a_lost_voter(is_removed: bool) -> None:
+    before = in_racks("aaaaa")
+    loss = c.AcceptLoss((node_id(0),), before.epoch) if is_removed else drain(0)
+    current, live = run(before, loss), list(map(node_id, (1, 2, 3)))
+    current = finish_moves(run(current, make_cluster_plan(current, live).command))
+    assert {len(p.voters) for p in current.partitions.values()} == {3}
+    assert not current.partitions_with(node_id(0))
+    assert len(current.partitions_with(node_id(4))) <= len(before.partitions_with(node_id(4)))
+
+
+@pytest.mark.parametrize("down", range(1, 9))
+def test_a_repair_prefers_a_rack_without_a_copy(down: int) -> None:
+    current = in_racks("aaabbbccc")
+    current = planned_without(run(current, c.AcceptLoss((node_id(0),), current.epoch)), down)
+    for partition in current.partitions.values():
+        assert sorted(current.members[node].rack for node in partition.voters) == ["a", "b", "c"]
+
+
+def test_a_drain_waits_for_the_only_other_node_of_its_rack() -> None:
+    current = planned_without(run(in_racks("aabbcc"), drain(0)), 1)
+    for partition in current.partitions.values():
+        assert sorted(current.members[node].rack for node in partition.voters) == ["a", "b", "c"]
