@@ -217,7 +217,7 @@ class Overview:
         storing = [m.datacenter for m in current.members.values() if m.is_storage]
         home, kept = voting_datacenter(current), _kept_copies(current)
         if home not in storing and not kept:
-            home = min(storing, default=home)  # it has the voters; see `voters_wanted`
+            home = min(storing, default=home)  # it has the voters; see `leading_datacenter`
         # Nodes that have left a datacenter may still vote, so its size then says nothing.
         voting = min(len(state.wanted) for state in self.partitions) if kept else 0
         wanted = min(current.replicas, max(voting, storing.count(home)))

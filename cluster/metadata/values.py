@@ -154,12 +154,12 @@ def leader_in(placements: Placements, home_datacenter: str) -> NodeId | None:
 
 
 def voters_wanted(placements: Placements, home_datacenter: str) -> Replicas:
-    """Returns the replicas of the home datacenter or, if it has none, of the first by name."""
-    return replicas_in(placements, home_datacenter) or (placements[0][1] if placements else ())
+    """Returns the replicas of the leading datacenter."""
+    return replicas_in(placements, leading_datacenter(placements, home_datacenter))
 
 
 def leading_datacenter(placements: Placements, home_datacenter: str) -> str:
-    """Returns the datacenter under which `voters_wanted` are placed."""
+    """Returns the home datacenter or, if it has no replicas, the first by name."""
     is_away = placements and not replicas_in(placements, home_datacenter)
     return placements[0][0] if is_away else home_datacenter
 
