@@ -31,6 +31,8 @@ COPY_KEYS_PER_S = 300_000
 COPY_SETUP_S = 0.1
 #: `meridian-ctl` compares this text, so it must not be reworded.
 STARTING = "this node is starting and waits for the other members; try again in a moment"
+#: Takes the name of a datacenter. `meridian-ctl` looks for this text too.
+KEEPS_COPIES = "keeps copies for {} until a plan can replace them"
 _NAMED_MAX = 8
 _LOST_MAJORITY = (
     "after a recovery, a partition waits for all its nodes, also in other datacenters. Start "
@@ -154,9 +156,9 @@ def _kept_copies(current: ClusterMap) -> list[str]:
         voting.add(here)
         placed.update((name, n) for name, it in target for n in it if name == here or n in remote)
     sentences = [
-        f"node {member.label} is in datacenter {member.datacenter}, but keeps copies for {name} "
-        f"until a plan can replace them. Restart it in {name}, add nodes there, or drain it; or "
-        'see "Rename a datacenter" in docs/datacenters.md'
+        f"node {member.label} is in datacenter {member.datacenter}, but "
+        f"{KEEPS_COPIES.format(name)}. Restart it in {name}, add nodes there, or drain it; "
+        'or see "Rename a datacenter" in docs/datacenters.md'
         for name, node in sorted(placed)
         if (member := current.members[node]).datacenter != name
     ]

@@ -6,6 +6,8 @@ import argparse
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from cluster.metadata.values import TAKEN_BACK_PREFIX
+from cluster.overview import KEEPS_COPIES
 from cluster.slots import SlotSet
 from tools.ctl.cluster import Cluster, Node, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
@@ -106,11 +108,11 @@ def _is_in_sync(status: Status, name: str) -> bool:
 def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
     if status.home_datacenter != name:
         raise Failure(f"another command has made {status.home_datacenter} the home meanwhile")
-    if not _is_at_home(status):
+    if not _is_at_home(status) or any(it.startswith(TAKEN_BACK_PREFIX) for it in status.settings):
         return False
     if not status.datacenters:  # without remote copies, members of any datacenter may vote
         return True
-    _require_placed_in(cluster, name)  # first, because such a node may also keep its vote
+    _require_placed_in(cluster, status)  # first, because such a node may also keep its vote
     return _has_metadata_voters(cluster.nodes(), name)
 
 
@@ -148,15 +150,18 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
     return False
 
 
-def _require_placed_in(cluster: Cluster, home: str) -> None:
+def _require_placed_in(cluster: Cluster, status: Status) -> None:
     """Raises `Failure` if a partition is placed outside the home, so no move brings it there."""
+    home = status.home_datacenter
+    if kept := [it for it in status.troubles if KEEPS_COPIES.format(home) in it]:
+        raise Failure(f"{kept[0]}. Do not stop the old home until this command succeeds")
     outside = {it.node for it in cluster.nodes() if it.datacenter != home}
     away = [it for it in cluster.map().partitions if outside.intersection(it.wanted)]
     if slots := SlotSet.union(SlotSet.parse(it.slots) for it in away):
         raise Failure(
             f"the slots {slots} are placed outside {home}. Do not stop the old home yet. Run"
             f" `meridian-ctl settings unpin {slots}` and `meridian-ctl commit --wait`, and repeat"
-            f" this command. If a node has changed its `datacenter`, restart it in {home} first"
+            " this command"
         )
 
 

@@ -13,9 +13,11 @@ from cluster.metadata.commands import (
     AcceptLoss,
     ApplyWantedOwners,
     MoveSlots,
+    ReportVoters,
     SetCopies,
     SetHome,
     UpdateMember,
+    VoterReport,
 )
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import MetadataStatus
@@ -26,6 +28,7 @@ from cluster.requests import Done, Request
 from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
+from tests.cluster.placement.test_keeping import cluster_with, restart, settled
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands import datacenters
@@ -202,3 +205,32 @@ def test_a_switchover_does_not_wait_for_a_third_voter_that_cannot_be_replaced(
     set_metadata_voters(cluster, voters)
     monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
     assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == expected
+
+
+def test_the_copies_of_a_former_name_can_be_dropped_right_after_the_switchover(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renamed = [restart(number, "east") for number in range(3)]
+    current = run(settled(cluster_with(), *renamed, SetCopies("east", 3)), SetHome("east"))
+    cluster = fake_cluster(current)
+    partitions = current.partitions.values()
+    reports = [VoterReport(p.number, p.voters, p.configuration + 1) for p in partitions]
+    maps = [current]
+
+    def confirm(seconds: float) -> None:
+        maps.append(run(maps[-1], ReportVoters((reports.pop(),))))
+        cluster.set_map(maps[-1])
+
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(sleep=confirm))
+    assert ran(cluster, capsys, "datacenter", "switchover", "east", "--wait")[0] == 0
+    assert "dc1" not in run(maps[-1], SetCopies("dc1", 0)).copies
+
+
+def test_a_switchover_names_a_voter_that_has_left_the_new_home(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    cluster = fake_cluster(finish_moves(run(with_copies(), SetHome("dc2"), restart(3, "typo"))))
+    set_metadata_voters(cluster, range(3, 6))
+    code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
+    assert code == 1 and "unpin" not in complaint
+    assert "is in datacenter typo" in complaint and "Do not stop the old home" in complaint
