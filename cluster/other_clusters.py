@@ -2,13 +2,16 @@
 
 CLUSTER MEET first asks the other node for its cluster id, and fails if the ids differ. Gossip
 from another cluster is dropped with a warning.
+
+Two clusters can invite the same node, and only one gets it. So if one side is in a cluster,
+MERIDIAN JOIN keeps asking until the other side is in it too.
 """
 
 from __future__ import annotations
 
 import logging
 
-from attrs import define
+from attrs import define, field
 
 from cluster import requests as r
 from cluster.control_state import ControlState
@@ -23,6 +26,10 @@ _WARNING_INTERVAL_S = 60.0
 #: The warning is delayed, because the other cluster may turn out to be a recovery of this one.
 _WARNING_DELAY_S = 2.0
 _CLUSTERS_MAX = 64
+_ADDED_TWICE = (
+    ". Both clusters may list the new node. Remove it from the one that it has not joined, with "
+    "meridian-ctl decommission"
+)
 
 
 @define(eq=False)
@@ -31,6 +38,8 @@ class _Meeting:
     needs_answer: bool
     ends_at: float
     repeat_at: float
+    #: The nodes that have answered, but are not yet in one cluster with this node.
+    awaited: set[Endpoint] = field(factory=set)
 
 
 @define(eq=False)
@@ -63,7 +72,7 @@ class OtherClusters:
         for request_id, meeting in list(self._meetings.items()):
             if now >= meeting.ends_at and meeting.needs_answer:
                 del self._meetings[request_id]
-                self._state.outbox.refuse(request_id, _no_answer(meeting.endpoints))
+                self._state.outbox.answer(request_id, _timed_out(meeting))
             elif now >= meeting.ends_at:
                 self._join(request_id, meeting.endpoints)
             elif now >= meeting.repeat_at:
@@ -87,10 +96,19 @@ class OtherClusters:
         own = state.bootstrap.cluster
         if own is not None and message.cluster not in (None, own):
             text = _refusal(endpoint, message, own_has_keys=state.data.key_count() > 0)
+            if meeting.awaited:
+                text += _ADDED_TWICE
         elif meeting.needs_answer and own is not None and message.cluster is None and message.keys:
             text = f"ERR {endpoint} has keys of its own. Start it with an empty directory"
+        elif meeting.needs_answer and own != message.cluster:
+            if not meeting.awaited:
+                self._invite(meeting.endpoints)
+            meeting.awaited.add(endpoint)
+            return
         else:
-            self._join(message.token, meeting.endpoints)
+            meeting.awaited.discard(endpoint)
+            if not meeting.awaited:
+                self._join(message.token, meeting.endpoints)
             return
         del self._meetings[message.token]
         state.outbox.answer(message.token, r.RequestRefused(text))
@@ -127,17 +145,27 @@ class OtherClusters:
             self._state.outbox.send(endpoint, NodeStateRequest(request_id))
 
     def _join(self, request_id: int, endpoints: tuple[Endpoint, ...]) -> None:
-        state = self._state
         self._meetings.pop(request_id, None)
+        self._invite(endpoints)
+        self._state.outbox.answer(request_id, r.Done())
+
+    def _invite(self, endpoints: tuple[Endpoint, ...]) -> None:
+        state = self._state
         state.is_detached, state.has_contact = False, True
         state.swim.join(endpoints, state.now)
-        state.outbox.answer(request_id, r.Done())
 
 
-def _no_answer(endpoints: tuple[Endpoint, ...]) -> str:
-    return (
-        f"ERR no other node answers at {', '.join(map(str, endpoints))}. Check the gossip address,"
-        " cluster-secret and the TLS settings, and that each node can reach the other"
+def _timed_out(meeting: _Meeting) -> r.RequestRefused:
+    if meeting.awaited:
+        names = ", ".join(sorted(map(str, meeting.awaited)))
+        text = (
+            f"ERR this node has reached {names}, but the cluster has not added the new node yet. "
+            "See meridian-ctl status on a member, and the log of the new node"
+        )
+        return r.RequestRefused(text, is_unknown=True)
+    return r.RequestRefused(
+        f"ERR no other node answers at {', '.join(map(str, meeting.endpoints))}. Check the gossip "
+        "address, cluster-secret and the TLS settings, and that each node can reach the other"
     )
 
 

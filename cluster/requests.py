@@ -54,7 +54,8 @@ class Meet:
     """Contacts a node at one of these gossip endpoints.
 
     If no node answers in time and `needs_answer` is set, the request is refused. Without that
-    flag it succeeds, as CLUSTER MEET does in Redis, and the attempts continue.
+    flag it succeeds, as CLUSTER MEET does in Redis, and the attempts continue. With the flag, a
+    request between a member and a node without a cluster succeeds only when that node has joined.
     """
 
     endpoints: tuple[Endpoint, ...]

@@ -6,8 +6,10 @@ import pytest
 
 from cluster import requests as r
 from cluster.identity import Endpoint
+from cluster.metadata.commands import SetMemberState
+from cluster.metadata.values import MemberState
 from cluster.options import ControlOptions
-from tests.cluster.control.calm_world import CalmWorld, map_of
+from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.sim.cluster_world import World
 
 
@@ -115,3 +117,44 @@ def test_a_single_server_with_keys_is_not_added_to_the_cluster_of_its_seeds() ->
     assert list(map_of(single).members) == [single.node]
     assert list(map_of(seed).members) == [seed.node]
     assert any("Clusters never merge" in line for line in lines)
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_only_one_of_two_clusters_succeeds_in_joining_a_node(is_asked: bool) -> None:
+    world = two_clusters()
+    fresh = world.world.add(world.options)
+    answers: list[list[r.Answer]] = [[], []]
+    for member, own in zip(world.machines, answers, strict=True):
+        asked, other = (fresh, member) if is_asked else (member, fresh)
+        world.world.ask(asked, r.Meet((other.port.endpoint,), needs_answer=True), own.append)
+    world.run_until(lambda: all(answers))
+    cluster, node = map_of(fresh).cluster, fresh.node
+    assert node is not None
+    for member, [answer] in zip(world.machines, answers, strict=True):
+        assert isinstance(answer, r.Done) == (map_of(member).cluster == cluster)
+        if isinstance(answer, r.RequestRefused):
+            assert "another cluster" in answer.text and "decommission" in answer.text
+            world.must(member, SetMemberState(node, MemberState.LEAVING))
+    world.run(60.0)
+    assert sorted(len(map_of(member).members) for member in world.machines) == [1, 2]
+    assert (map_of(fresh).cluster, fresh.node) == (cluster, node)
+
+
+def test_a_join_does_not_succeed_while_the_cluster_cannot_add_the_node() -> None:
+    world = formed()
+    first, *others = world.machines
+    for machine in others:
+        world.world.crash(machine, "kept")
+    fresh = world.world.add(world.options)
+    answer = world.ask(fresh, r.Meet((first.port.endpoint,), needs_answer=True))
+    assert isinstance(answer, r.RequestRefused) and answer.is_unknown
+    world.world.start(others[0])
+    world.run_until(lambda: fresh.map is not None, 60.0)
+
+
+def test_a_join_waits_for_all_new_nodes_that_answer() -> None:
+    world = formed()
+    fresh = [world.world.add(world.options) for _ in range(3)]
+    endpoints = tuple(machine.port.endpoint for machine in fresh)
+    world.must(world.machines[0], r.Meet(endpoints, needs_answer=True))
+    assert {map_of(machine).cluster for machine in fresh} == {map_of(world.machines[0]).cluster}
