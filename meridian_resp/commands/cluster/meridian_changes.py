@@ -26,7 +26,13 @@ from cluster.metadata.commands import (
 from cluster.metadata.datacenters import PROTOCOL, check_voters
 from cluster.metadata.loss import slots_left_empty
 from cluster.metadata.rejection import CommandRejected
-from cluster.metadata.values import FENCING_PROTOCOL, REPLICAS_MAX, ClusterMap, MemberState
+from cluster.metadata.values import (
+    FENCING_PROTOCOL,
+    REPLICAS_MAX,
+    ClusterMap,
+    MemberState,
+    nodes_in,
+)
 from cluster.placement.planning import live_members, voting_datacenter
 from cluster.slots import SlotSet
 from meridian_resp.commands.arguments import bounded_integer_argument, shown
@@ -272,8 +278,21 @@ def meridian_replace(context: Context, arguments: list[bytes]) -> Later:
     old, new = (node_argument(port, word) for word in arguments[2:4])
     if old == new:
         raise CommandError("ERR a node cannot replace itself")
-    _require_placed_in_own_datacenter(map_of(context), (old, new))
+    current = map_of(context)
+    _require_placed_in_own_datacenter(current, (old, new))
+    _require_partitions_to_take(current, old, new)
     return ask(context, ReplaceMember(old, new), node=old)
+
+
+def _require_partitions_to_take(current: ClusterMap, old: NodeId, new: NodeId) -> None:
+    """`ReplaceMember` changes only targets, so it cannot redirect the moves away from `old`."""
+    held = current.partitions_with(old)
+    if held and not any(node in nodes_in(it.target) for it in held for node in (old, new)):
+        raise CommandError(
+            f"ERR node {current.members[old].label} cannot be replaced: its partitions are "
+            "already moving to other nodes (meridian-ctl map --moves). Use decommission to remove "
+            "it, or replace the node that they move to"
+        )
 
 
 def _require_placed_in_own_datacenter(current: ClusterMap, nodes: tuple[NodeId, ...]) -> None:

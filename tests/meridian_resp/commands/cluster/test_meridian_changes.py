@@ -31,7 +31,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Later
 from tests.cluster.metadata import test_datacenters as datacenters
-from tests.cluster.metadata.maps import finish_moves, first_map, node_id, run
+from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.harness.fake_server import ServerRunner
 
@@ -227,3 +227,14 @@ def test_a_node_that_has_changed_its_datacenter_takes_no_part_in_a_replacement(
     with pytest.raises(CommandError, match="is in datacenter dc2, but is still placed in dc1"):
         later(runner, "MERIDIAN REPLACE {} {}".format(*map(node_id, numbers)))
     later(runner, f"MERIDIAN REPLACE {node_id(1)} {node_id(2)}")
+
+
+def test_a_node_whose_partitions_go_elsewhere_is_not_replaced_again() -> None:
+    """The second node would get nothing. A retry of the first command is still accepted."""
+    old, first, second = node_id(0), node_id(3), node_id(4)
+    joined = run(first_map(3), AddMember(member(3)), AddMember(member(4)))
+    runner = prepared(fake_cluster(run(joined, ReplaceMember(old, first))))
+    with pytest.raises(CommandError, match="its partitions are already moving to other nodes"):
+        later(runner, f"MERIDIAN REPLACE {old} {second}")
+    later(runner, f"MERIDIAN REPLACE {old} {first}")
+    later(runner, f"MERIDIAN REPLACE {first} {second}")
