@@ -451,7 +451,10 @@ def server_options(pairs: Sequence[str]) -> tuple[str, ...]:
 
 def positive(text: str) -> int:
     """Parses a positive integer, such as 1000, 1_000 or 1,000."""
-    number = int(text.replace(",", ""))
+    try:
+        number = int(text.replace(",", ""))
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text}: must be a whole number") from None
     if number < 1:
         raise argparse.ArgumentTypeError(f"{text}: must be at least 1")
     return number

@@ -62,6 +62,7 @@ def test_failure_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     ("words", "complaint"),
     [
         (["compare", "--pipeline", "0"], "must be at least 1"),
+        (["mixed", "--seconds", "0.5"], "0.5: must be a whole number"),
         (["compare", "--tests", "set,none"], "none: must be one of"),
         (["mixed", "--phases", "loud"], "loud: must be one of quiet"),
         (["compare", "--clients", "x"], "invalid positive value"),
