@@ -208,6 +208,8 @@ class Table:
         separators = self._separators
         if self._data is None:
             raise ClosedError
+        if start > self.metadata.largest:
+            return  # without reading the last block, which may be damaged
         first = max(0, bisect_right(separators, start) - 1)
         released = self._offsets[first]
         for index in range(first, len(separators)):

@@ -18,7 +18,9 @@ from storage.filenames import table_name
 from storage.keys import metadata_key
 from storage.options import CompactionStrategy, StorageOptions
 from storage.records import WriteBatch, encode_string, encode_tombstone, is_tombstone
+from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.damage import DAMAGES, damage_table
+from tests.harness.directory_states import live, make_engine
 
 DAMAGES_PER_CASE = 4
 KEYS = [metadata_key(0, b"key:%d" % number) for number in range(400)]
@@ -179,3 +181,26 @@ async def test_damage_while_serving(tmp_path: Path, seed: int) -> None:
     case.check()
     case.restart()
     case.check()
+
+
+@pytest.mark.parametrize("place", [0, 50, 99])
+async def test_the_loss_of_any_block_can_be_accepted(place: int) -> None:
+    files, keys, batch = CrashableFileSystem(), sorted(KEYS[:100]), WriteBatch()
+    engine = make_engine(files, 1, table_bytes_override=1 << 16)
+    engine.open()
+    for key in keys:
+        batch.put(key, encode_string(1, key))
+    engine.store.commit(batch)
+    engine.store.note_spare(engine.store.log.reserve(engine.store.log.spare_name()))
+    engine.store.seal()
+    await engine.background_step()
+    files = files.process_clone()
+    offset = files.read(table_name(1)).index(encode_string(1, keys[place]))
+    files.open_append(table_name(1)).write_at(offset, b"damage")
+    async with make_engine(files, 1).maintenance() as compactor:
+        found = await compactor.survey(1)
+        assert found is not None and 0 < found[0].records < 50
+        await compactor.accept_loss(1, keep_doubtful=False)
+        engine = make_engine(files.crash_clone(Random(1), "dropped"), 1)
+    engine.open()
+    assert len(live(engine)) == 100 - found[0].records and keys[place] not in live(engine)
