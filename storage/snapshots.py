@@ -524,6 +524,7 @@ class Snapshots:
                 return True
             job = self._clear(keys, {source.table.number})[0]
             edit = job.edit(JobResult(tables=await self._rewrite(job, slots)))
+            await self._sync()  # the drop of the group; a lost table needs no merge, which syncs
             await self._installer.install(lambda: edit, self._compactor.wakeup.ring)
             return True
 

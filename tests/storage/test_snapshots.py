@@ -21,7 +21,7 @@ from storage.errors import CorruptionError, GroupChangedError, StorageError, Wri
 from storage.filenames import segment_name, table_name
 from storage.group_state import GroupState, SplitPart, encode_split, key_ranges
 from storage.keys import PACK_SHORT_KEY
-from storage.options import StorageOptions
+from storage.options import FsyncPolicy, StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
 from tests.harness.crashable_files import MODES, CrashableFileSystem
@@ -613,3 +613,20 @@ async def test_no_backup_is_made_of_a_group_that_does_not_commit_or_is_gone(
         engine.groups.drop(log)
         with pytest.raises(GroupChangedError):
             await engine.backups.pin_group(log).__aenter__()
+
+
+async def test_a_dropped_group_does_not_return_without_its_lost_table(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """Its reads would find no records, or older ones, instead of failing."""
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [1], 3)
+        await engine.flush()
+    files.unlink(table_name(1))
+    async with running(files, fsync=FsyncPolicy.NO) as engine:
+        await trio.sleep(5)
+        engine.groups.drop(engine.groups.logs[1])
+        assert await engine.snapshots.reclaim()
+        async with running(files.crash_clone(Random(1), "dropped")) as found:
+            assert not found.groups.logs
