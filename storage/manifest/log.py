@@ -123,7 +123,7 @@ class ManifestLog:
         self._seed = 0
         self._rotate_at = 0
         self._last_record_at = 0
-        #: CURRENT was renamed, but the directory could not be synced.
+        #: CURRENT may have been replaced, and the directory has not been synced since.
         self._is_current_doubtful = False
         self._is_closed = False
 
@@ -196,12 +196,14 @@ class ManifestLog:
     def _rotate(self, state: ManifestState) -> None:
         """Writes `state` as the snapshot of a new file and makes that file CURRENT.
 
-        Failed attempts reuse the same file name, unless CURRENT may already contain it. In that
-        case the directory is synced first, and the next number is used. So at most one unused file
+        Failed attempts reuse the same file name, unless CURRENT already contains it. In that case
+        the directory is synced first, and the next number is used. So at most one unused file
         remains, however often this fails.
         """
         if self._is_current_doubtful:
             self._files.sync_dir()
+            if self._files.exists(CURRENT):  # a failed rename may have taken effect
+                _, self._number = decode_current(self._files.read(CURRENT))
             self._is_current_doubtful = False
             self._remove_others()
         number = self._number + 1
@@ -222,7 +224,6 @@ class ManifestLog:
             self._file.close()
         self._file, self._number, self._seed = file, number, seed
         self._rotate_at = max(self._rotate_bytes, 4 * file.position)
-        self._is_current_doubtful = True
         self._files.sync_dir()
         self._is_current_doubtful = False
         self._remove_others()
@@ -235,6 +236,7 @@ class ManifestLog:
             file.sync()
         finally:
             file.close()
+        self._is_current_doubtful = True
         self._files.rename(temporary, CURRENT)
 
     def _remove_others(self) -> None:

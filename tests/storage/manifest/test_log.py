@@ -333,3 +333,27 @@ def test_documented_example():
     state = open_manifest(files).state
     assert state.version.levels == ((table,),)
     assert (dict(state.values), state.next_file_number) == ({"clock": b"\x01"}, 3)
+
+
+@pytest.mark.parametrize("edits", [0, 1])
+def test_a_rename_that_fails_but_takes_effect_does_not_damage_the_manifest(edits, monkeypatch):
+    """POSIX allows that for EIO."""
+    files, crashes = CrashableFileSystem(), []
+    log, rename = open_manifest(files), files.rename
+    for _ in range(edits):
+        log.append(value(1))
+
+    def rename_and_fail(source, target):
+        rename(source, target)
+        files.on_call = lambda *_: crashes.append(files.process_clone())
+        raise OSError(errno.EIO, "Input/output error")
+
+    log.in_doubt = True
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "rename", rename_and_fail)
+        for _ in range(2):
+            with pytest.raises(OSError, match="Input/output"):
+                log.append(value(1))
+    log.append(value(1))
+    assert all(found(open_manifest(crashed).state) == {1} for crashed in crashes)
+    assert [CURRENT, manifest_name(log.number)] == files.names()
