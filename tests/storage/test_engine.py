@@ -16,15 +16,19 @@ from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.errors import (
     ClosedError,
+    CorruptionError,
     DirectoryLockedError,
     DiskFullError,
     UncertainWriteError,
 )
+from storage.filenames import segment_name
 from storage.keys import metadata_key
+from storage.manifest.log import read_manifest
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string, version_of
 from storage.wakeup import Wakeup
 from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.directory_states import Stop, leave_directory
 from tests.harness.failing_files import FailWhile
 
 EVERYTHING = (b"", b"\xff" * 8)
@@ -295,3 +299,28 @@ async def test_worker_processes_flush_and_compact(tmp_path: Path) -> None:
             while not any(path.name.endswith(".wal.gz") for path in archive.iterdir()):
                 await Wakeup().wait(0.01)
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("failing", ["nothing", "segment", "MANIFEST"])
+async def test_a_start_notices_the_loss_of_a_segment_with_acknowledged_records(
+    failing: str, autojump_clock: trio.testing.MockClock
+) -> None:
+    files, clones = CrashableFileSystem(), []
+    async with running(files) as engine:
+        await trio.sleep(1)
+        engine.on_synced = lambda: clones.append(files.process_clone())
+        files.on_call = Stop("sync", failing, code=errno.EIO)
+        put(engine, 1)
+        await trio.sleep(5)
+        # An error of the manifest does not delay the acknowledgement.
+        clone = files.crash_clone(Random(1), "dropped") if failing == "MANIFEST" else clones[0]
+        clone.unlink(segment_name(engine.store.log.last_number))
+    with pytest.raises(CorruptionError, match="the file is missing"):
+        Engine(options(), clone).open()
+
+
+def test_a_start_makes_the_last_edit_of_a_killed_process_durable() -> None:
+    """The segments that this edit has replaced are removed next."""
+    files = leave_directory("flush, edit written").files
+    Engine(options(), files).open()
+    assert read_manifest(files.crash_clone(Random(1), "dropped")) == read_manifest(files)

@@ -413,3 +413,34 @@ async def test_a_commit_index_without_its_entry_stops_the_start() -> None:
     engine.store.append(encode_payload([encode_committed({5: 1})]))
     with pytest.raises(CorruptionError, match=r"\.wal .* entry 1 of group 5 is missing"):
         open_engine(files.process_clone())
+
+
+def test_entries_of_an_earlier_group_with_the_same_number_are_not_read() -> None:
+    engine = open_engine(CrashableFileSystem())
+    for value in (b"old", b"new"):
+        engine.groups.create({5: GroupState()}, [*engine.groups.logs.values()])
+        append(engine, 5, value)
+        entries = list(engine.groups.logs[5].waiting)
+        engine.groups.apply(engine.groups.logs[5], 1)
+    assert catch_up_from(engine, 1) == entries
+
+
+@pytest.mark.parametrize("has_next_segment", [False, True])
+async def test_a_flush_on_a_nearly_full_disk_keeps_uncommitted_entries_in_the_log(
+    has_next_segment: bool,
+) -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    engine.groups.create({5: GroupState()})
+    append(engine, 5, b"uncommitted")
+    files = files.process_clone()
+    files.capacity = 16_000  # too little for a condensed segment
+    if not has_next_segment:
+        files.on_call = FailWhile(errno.ENOSPC, lambda operation, _: operation == "preallocate")
+    engine = open_engine(files)
+    if has_next_segment:
+        await seal(engine)
+    await engine.background_step()
+    assert len(engine.store.seals) == (not has_next_segment)
+    engine = open_engine(files.process_clone())
+    assert engine.groups.logs[5].last == 1 and engine.store.get(KEYS[0]) is None

@@ -188,3 +188,23 @@ def test_new_directories_survive_a_power_failure(
     for _ in range(2):
         OsFileSystem(str(tmp_path / "outer" / "data"))
         assert sorted(durable) == ["data", "outer"]
+
+
+def test_a_subdirectory_that_a_killed_process_has_created_becomes_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    durable: list[str] = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: durable.extend(os.listdir(descriptor)))
+    (tmp_path / "inner").mkdir()
+    OsFileSystem(str(tmp_path)).subdirectory("inner")
+    assert durable == ["inner"]
+
+
+def test_a_sync_reaches_the_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    durable: list[bytes] = []
+    monkeypatch.setattr(os, "fdatasync", lambda number: durable.append(os.pread(number, 9, 0)))
+    file = OsFileSystem(str(tmp_path)).create("a")
+    file.append(b"content")
+    file.sync()
+    file.close()
+    assert durable == [b"content"]

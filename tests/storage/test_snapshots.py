@@ -630,3 +630,107 @@ async def test_a_dropped_group_does_not_return_without_its_lost_table(
         assert await engine.snapshots.reclaim()
         async with running(files.crash_clone(Random(1), "dropped")) as found:
             assert not found.groups.logs
+
+
+async def test_an_installed_snapshot_survives_a_power_failure(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(CrashableFileSystem()) as source, running(files) as target:
+        await write(source, Random(1), [2], 5)
+        await install(target, *await make(source))
+        async with running(files.crash_clone(Random(1), "dropped")) as engine:
+            assert live(engine, 2) == live(source, 2) != {}
+
+
+async def test_the_log_after_an_empty_snapshot_is_durable(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """The receiver may discard its own copies of these entries."""
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        engine.groups.create({2: GroupState(slots=SLOTS[2])})
+        await engine.flush()
+        await trio.sleep(5.5)
+        await write(engine, Random(1), [2], 1)
+        assert not (await make(engine))[0].tables
+        async with running(files.crash_clone(Random(1), "dropped")) as found:
+            assert found.groups.logs[2].last == 1
+
+
+@pytest.mark.parametrize("applied", [3, 5])
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_the_log_of_a_replaced_copy_does_not_return(
+    is_sealed: bool, applied: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [2], 3)
+        received, log = await receive(engine, *await make(engine)), engine.groups.logs[2]
+        await trio.sleep(5)
+        for _ in range(5):
+            engine.groups.append([log], [encode_effects(2, 1, log.last + 1, 9, [])])
+        engine.groups.apply(log, applied)
+        files.on_call = FailWhile(errno.EIO, lambda _, name: name.startswith("MANIFEST"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(engine.snapshots.install, {2: received})
+            await trio.sleep(0.5)
+            assert not is_sealed or engine.store.seal()
+            files.on_call = None
+        clones = [files.process_clone()]
+        await engine.flush()
+    for clone in (*clones, files):
+        async with running(clone) as engine:
+            assert engine.groups.logs[2].last == 3
+
+
+async def test_a_snapshot_of_one_part_does_not_undo_a_recent_split(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        engine.groups.create({1: GroupState(slots=((0, 7),))})
+        await engine.flush()
+        log, body = engine.groups.logs[1], encode_split([SplitPart(n, SLOTS[n]) for n in SLOTS])
+        engine.groups.append([log], [encode_entry(EntryKind.SPLIT, 1, 1, 1, 9, body)])
+        engine.groups.apply(log, 1)
+        await engine.snapshots.install({1: PartitionSnapshot(log.state(), ())})
+        async with running(files.process_clone()) as found:
+            assert sorted(found.groups.logs) == [1, 2, 3]
+
+
+async def test_freeing_space_spares_a_group_that_is_created_meanwhile(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running(CrashableFileSystem()) as engine:
+        await write(engine, Random(1), [2], 3)
+        await engine.flush()
+        engine.groups.drop(engine.groups.logs[2])
+
+        async def search_slowly(*_: object) -> bool:
+            await write(engine, Random(2), [2], 3)
+            await engine.flush()
+            return True
+
+        monkeypatch.setattr(engine.snapshots, "_has_records", search_slowly)
+        await engine.snapshots.reclaim()
+        assert live(engine, 2)
+
+
+async def test_a_group_that_is_dropped_during_an_installation_does_not_return_without_its_table(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    def drop(call: int, operation: str, name: str) -> None:
+        if operation == "map" and 1 in engine.groups.logs:
+            engine.groups.drop(engine.groups.logs[1])
+
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [1, 2], 9)
+        await engine.flush()
+    files.unlink(table_name(1))
+    async with running(files, fsync=FsyncPolicy.NO) as engine:
+        files.on_call = drop
+        await engine.snapshots.install({2: PartitionSnapshot(engine.groups.logs[2].state(), ())})
+        async with running(files.crash_clone(Random(1), "dropped")) as found:
+            assert list(found.groups.logs) == [2]

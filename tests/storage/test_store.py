@@ -238,3 +238,15 @@ def test_a_scan_is_prepared_bit_by_bit_in_all_memtables() -> None:
     assert not store.prepare_scan(b"\x03")
     assert store.prepare_scan(b"\x09")
     assert len(list(store.scan(b"", b"\xff"))) == 7500
+
+
+def test_a_commit_is_refused_if_its_seal_fails() -> None:
+    """The next segment may have its header, so recovery would ignore the record."""
+    files = CrashableFileSystem()
+    store = open_store(files)
+    put(store, b"\x01a", 1, size=4000)
+    spare(store)
+    files.on_call = fail_at(files.calls + 1, errno.EIO)
+    with pytest.raises(WriteRefusedError, match="Input/output error"):
+        put(store, b"\x01b", 2)
+    assert store.get(b"\x01b") is None

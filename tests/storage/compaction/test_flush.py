@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -195,3 +196,11 @@ def test_an_error_leaves_no_file() -> None:
     with pytest.raises(OSError):
         run(files, [memtable])
     assert files.names() == []
+
+
+def test_a_table_from_memtables_survives_a_power_failure() -> None:
+    files, memtable = CrashableFileSystem(), Memtable()
+    memtable.apply([(b"\x01a", encode_string(1, b""))])
+    (metadata,) = run(files, [memtable]).tables
+    crashed = files.crash_clone(Random(1), "dropped")
+    assert Table(crashed, table_name(5), metadata, None).verify() == 1

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
+from typing import Any
 
 import pytest
 import trio
 import trio.testing
 
-from storage.blocking import run_inline
+from storage.blocking import BlockingRunner, run_inline
 from storage.compaction.installer import Installer
 from storage.errors import CorruptionError
 from storage.filenames import table_name
@@ -22,7 +24,9 @@ from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 
 
-def make(files: CrashableFileSystem) -> tuple[Store, Installer, VersionEdit]:
+def make(
+    files: CrashableFileSystem, run_blocking: BlockingRunner = run_inline
+) -> tuple[Store, Installer, VersionEdit]:
     """A store, its installer, and an edit that adds one table."""
     tables = TableSet(files, 1 << 20)
     tables.open()
@@ -30,7 +34,7 @@ def make(files: CrashableFileSystem) -> tuple[Store, Installer, VersionEdit]:
     builder = TableBuilder(files.create(table_name(9)), TableOptions(), number=9)
     builder.add(b"\x01a", encode_string(1, b""))
     edit = VersionEdit(added=(AddedTable(0, builder.finish()),))
-    return store, Installer(store, tables, run_inline), edit
+    return store, Installer(store, tables, run_blocking), edit
 
 
 async def test_manifest_errors_are_retried(autojump_clock: trio.testing.MockClock) -> None:
@@ -70,3 +74,19 @@ async def test_a_table_that_cannot_be_opened_is_removed() -> None:
     with pytest.raises(OSError, match="Too many open files"):
         await installer.install(lambda: edit, lambda: None)
     assert not files.exists(table_name(9))
+
+
+async def test_a_pin_during_an_installation_matches_its_manifest() -> None:
+    async def run_and_yield(function: Callable[..., Any], *arguments: object) -> Any:
+        result = function(*arguments)
+        for _ in range(3):
+            await trio.lowlevel.checkpoint()
+        return result
+
+    store, installer, edit = make(CrashableFileSystem(), run_and_yield)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(installer.install, lambda: edit, lambda: None)
+        while store.get(b"\x01a") is None:
+            pin, manifest = await installer.pin()
+            assert pin.version == manifest.version
+            await trio.lowlevel.checkpoint()

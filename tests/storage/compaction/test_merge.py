@@ -263,3 +263,11 @@ def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
     if start < end:
         expected = any(low < high and max(low, start) < min(high, end) for low, high in pairs)
         assert expected == united.overlaps(start, end)
+
+
+def test_a_keyspace_that_is_live_in_only_some_slots_keeps_their_records():
+    keys = sorted(metadata_key(7, name) for name in (b"a", b"b", b"c"))
+    entries = dict.fromkeys(keys, encode_string(1, b""))
+    for key in keys:
+        slot = int.from_bytes(key[:2])
+        assert key in one_source(entries, live_keyspaces={7: ((slot, slot),)})[0]

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from storage.compaction.job import CompactionJob, JobResult
 from storage.compaction.picker import pick, scores
-from storage.keys import KeyRange
+from storage.keys import KeyRange, element_key, metadata_key
 from storage.manifest.edit import AddedTable, VersionEdit
 from storage.manifest.log import ManifestState
 from storage.manifest.version import Version
@@ -253,3 +253,13 @@ def test_garbage_above_the_data_limit_is_merged(bytes_max, size, tombstones, is_
         assert job.output_level == level
         store.run(job)
     assert store.pick() is None
+
+
+def test_a_merge_of_elements_can_look_up_their_collection_in_an_earlier_table():
+    """Otherwise it would drop the elements as those of a deleted collection."""
+    key = metadata_key(0, b"k")
+    element = element_key(key, 1, 1, b"field")
+    owner = TableMetadata(1, 100, key, key)
+    level0 = [TableMetadata(number, 100, element, element) for number in (4, 3, 2)]
+    job = pick(version_of(level0, [owner]), LEVELED, None)
+    assert owner.number not in job.numbers and owner in job.lookups

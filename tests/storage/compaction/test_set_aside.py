@@ -71,3 +71,9 @@ def test_only_older_tables_of_the_same_keys_move_along() -> None:
     edit = set_aside(version, 1, LEVELS_MAX)
     assert edit is not None
     assert {(part.level, part.table.number) for part in edit.added} == {(4, 1), (5, 2)}
+
+
+def test_tables_below_those_that_move_along_move_too() -> None:
+    version = version_of([(1, 10, 2), (2, 5, 15), (3, 0, 6), (3, 19, 6)])
+    edit = set_aside(version, 0, LEVELS_MAX)
+    assert edit is not None and paths(version.apply(edit)) == paths(version)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -357,3 +358,29 @@ def test_a_rename_that_fails_but_takes_effect_does_not_damage_the_manifest(edits
     log.append(value(1))
     assert all(found(open_manifest(crashed).state) == {1} for crashed in crashes)
     assert [CURRENT, manifest_name(log.number)] == files.names()
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("is_rotated", [False, True])
+def test_a_power_failure_after_an_error_leaves_a_valid_manifest(is_rotated, is_restarted):
+    rng, crashes = Random(1), []
+
+    def crash(*_):
+        crashes.extend(files.crash_clone(rng, "torn") for _ in range(10))
+
+    for number in range(1, 13):
+        files = CrashableFileSystem()
+        log = open_manifest(files)
+        log.append(value(1))
+        log.in_doubt = is_rotated
+        files.on_call = fail_at(files.calls + number, errno.EIO)
+        with suppress(OSError):
+            log.append(value(2, size=5000))
+        files = files.process_clone() if is_restarted else files
+        files.on_call = crash
+        if is_restarted:
+            log = open_manifest(files)
+            log.settle()
+        log.append(value(3, size=5000))
+        assert log.state == open_manifest(files.crash_clone(rng, "dropped")).state
+    assert all(1 in found(open_manifest(crashed).state) for crashed in crashes)

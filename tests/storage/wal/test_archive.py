@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import gzip
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
@@ -152,3 +153,10 @@ async def test_an_engine_archives_what_a_stop_left_over(tmp_path: Path) -> None:
 
 def _unlinks_a_segment(operation: str, name: str) -> bool:
     return operation == "unlink" and name.startswith("segment")
+
+
+async def test_the_copy_of_a_removed_segment_survives_a_power_failure() -> None:
+    directory = Directory(1)
+    await directory.flushed.step()
+    archive = directory.archive.crash_clone(Random(1), "dropped")
+    assert [gzip.decompress(archive.read(name)) for name in archive.names()] == [b"\1" * MEGABYTE]

@@ -100,3 +100,12 @@ def test_record_inside_a_value_is_never_replayed() -> None:
 def test_segment_without_header_is_refused() -> None:
     with pytest.raises(CorruptionError):
         SegmentReader(bytes(100), "segment")
+
+
+def test_a_record_at_another_position_is_not_replayed() -> None:
+    """A misdirected write leaves a record whose checksum matches."""
+    data, positions = make_segment()
+    first = data[positions[0] : positions[1]]
+    data[positions[-1] : positions[-1] + len(first)] = first
+    payloads, reader = read(data)
+    assert payloads == PAYLOADS and reader.damage is not None

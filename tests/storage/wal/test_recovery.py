@@ -10,6 +10,7 @@ import pytest
 from storage.batch_format import encode_batch
 from storage.errors import CorruptionError
 from storage.filenames import segment_name
+from storage.group_logs import GroupLogs
 from storage.keys import metadata_key
 from storage.records import WriteBatch, encode_string
 from storage.wal.format import HEADER_BYTES, SegmentHeader
@@ -287,3 +288,25 @@ def test_a_dropped_segment_without_header_is_reported() -> None:
     assert found(recovered) == [1, 2]
     assert recovered.dropped == f"{segment_name(2)}, whose header never reached the disk"
     assert log.recover().dropped == ""
+
+
+def test_dropped_records_do_not_return_after_a_power_failure() -> None:
+    log = Log()
+    log.segment(1, [1, 2])
+    log.segment(2, [3])
+    log.damage(1, log.positions[1] + 30)
+    log.sync()
+    writer = reopen_last(log.files, log.recover(), 2048)
+    assert writer is not None
+    assert not recover_log(log.files.crash_clone(Random(1), "dropped"), log.state).dropped
+    writer.append(payload(4))  # it ends where segment 2 began
+    writer.file.sync()
+    assert found(recover_log(log.files.crash_clone(Random(1), "dropped"), log.state)) == [1, 4]
+
+
+def test_a_superseded_record_stays_away_when_a_cluster_node_drops_an_empty_segment() -> None:
+    log = Log()
+    log.segment(1, [1, 2])
+    log.segment(2, [], base=log.positions[1] - HEADER_BYTES)
+    for _ in range(2):
+        assert found(recover_log(log.files, log.state, GroupLogs({"group/1": b""}))) == [1]

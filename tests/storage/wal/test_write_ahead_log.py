@@ -271,3 +271,13 @@ def test_rotation_that_fails_keeps_the_open_segment() -> None:
     assert log.spare is None and log.last_number == 1
     log.append(b"still here")
     assert payloads(files, 1) == [b"still here"]
+
+
+def test_rewritten_records_survive_a_power_failure() -> None:
+    files = CrashableFileSystem()
+    log = open_log(files)
+    log.append(b"doubtful")
+    log.note_sync_failure()
+    reserve(log)
+    log.adopt_rewrite(log.rewrite().run())
+    assert payloads(files.crash_clone(Random(1), "dropped"), 2) == [b"doubtful"]
