@@ -534,3 +534,61 @@ def test_a_switchover_does_not_hold_up_the_move_off_a_node_that_cannot_catch_up(
     script.disks["G"].is_full = False
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3
+
+
+@pytest.mark.parametrize(
+    ("need", "silent", "slow"),
+    [(4, "BC", ""), (5, "FG", ""), (-4, "", "EFG")],
+    ids=["no majority at home", "too few copies", "not fsynced"],
+)
+def test_a_wait_for_remote_copies_checks_all_its_conditions(
+    need: int, silent: str, slow: str
+) -> None:
+    script = Datacenters("EFG")
+    script.cut(*["A" + name for name in silent])
+    script.slow_logs = slow
+    need += WITH_REMOTE if need > 0 else -WITH_REMOTE
+    write = script.send("A", "SET", b"k", b"2", need=need)
+    script.run_ticks(seconds=0.1)
+    assert write.end is None
+    script.stalled.clear()
+    script.slow_logs = ""
+    assert script.is_answered(write)
+
+
+def test_a_failover_waits_until_the_frozen_copies_are_fsynced() -> None:
+    script = Datacenters("EFG")
+    script.slow_logs = "E"
+    script.write(b"2")
+    script.run_ticks(seconds=0.05)
+    script.lose_home()
+    assert not script.run_ticks(until=script.run_duties, seconds=0.3)
+    script.slow_logs = ""
+    assert script.run_ticks(until=script.run_duties)
+
+
+def test_a_frozen_copy_takes_no_entries_from_a_leader_that_is_still_running() -> None:
+    script = Datacenters("EFG")
+    work, log = script.work, script.group("E").log
+    script.work = lambda process: None if process.name in "ABC" else work(process)
+    assert script.maps.apply(AcceptLoss(tuple("ABC"), script.maps.newest.epoch))
+    assert script.run_ticks(until=lambda: script.group("E").target.is_frozen)
+    last = log.last
+    script.write(b"2")
+    script.run_ticks(seconds=0.2)
+    assert log.last == last
+
+
+def test_the_last_voter_does_not_go_on_without_a_remote_copy_that_has_more() -> None:
+    script = Datacenters("E")
+    script.stop("C")
+    script.write(b"2")
+    script.run_ticks(seconds=0.05)
+    for name in "ABE":
+        script.stop(name)
+    script.checkers.ignored = "AB"
+    assert script.maps.apply(AcceptLoss(("A", "B"), script.maps.newest.epoch))
+    script.start("C")
+    assert not script.run_ticks(until=lambda: bool(script.leader()), seconds=1)
+    script.start("E")
+    assert script.run_ticks(until=lambda: script.values() == [{b"k": b"2"}])

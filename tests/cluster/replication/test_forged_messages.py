@@ -6,8 +6,9 @@ from contextlib import suppress
 from random import Random
 
 import msgspec
+import pytest
 
-from cluster.replication.messages import decode_messages
+from cluster.replication.messages import Replicate, decode_messages
 from storage.errors import CorruptionError
 from tests.harness.effort import effort
 from tests.sim.replication.script import Script
@@ -75,3 +76,12 @@ def test_forged_messages_only_end_their_connection() -> None:
             script.start(name)
         refused += script.refused
     assert refused
+
+
+@pytest.mark.parametrize("field", ["appended", "fsynced"])
+def test_an_acknowledgement_of_a_future_tick_is_refused(field: str) -> None:
+    script = Script()
+    tick = script.elect("A").core.state.tick
+    empty = Replicate(0, False, 0, 0, [], [], {}, b"")
+    with pytest.raises(CorruptionError, match="never sent"):
+        script.inject("BA", msgspec.structs.replace(empty, **{field: tick}))

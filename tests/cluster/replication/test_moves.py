@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId
 from cluster.metadata.values import Predecessor
 from cluster.replication import copies, installs
+from cluster.replication.messages import TakeOver, Vote, VoteRequest
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
@@ -392,4 +393,110 @@ def test_few_snapshots_wait_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [need.group.number for need in allowed] == [first.group.number, first.group.number + 2]
     for number in (3, 4):
         del process.jobs["copy", number]
+    assert script.is_healed()
+
+
+def begin_joint_change(old: str, new: str) -> Script:
+    """Returns a cluster whose leader has just appended a joint configuration."""
+    script = written(old, spare=new)
+    script.maps.move(1, new)
+    assert script.run_ticks(until=lambda: script.group("A").is_joint)
+    return script
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "silent", "need"), [("A", "B", "B", 0), ("ABC", "ABD", "D", 4)]
+)
+def test_a_write_during_a_joint_change_waits_for_the_new_voters(
+    old: str, new: str, silent: str, need: int
+) -> None:
+    script = begin_joint_change(old, new)
+    script.cut(silent + "A")
+    write = script.send("A", "SET", b"k", b"2", need=need)
+    script.run_ticks(seconds=0.1)
+    assert write.end is None
+
+
+def test_a_voter_is_replaced_only_when_its_successor_is_in_sync() -> None:
+    script = written(spare="D")
+    script.stop("D")
+    script.maps.move(1, "ABD")
+    script.run_ticks(seconds=0.5)
+    assert script.group("A").replicas == tuple("ABC")
+
+
+def test_a_group_moves_only_when_a_majority_has_fsynced_the_part_that_it_has_split_off() -> None:
+    script = written(spare="DEF")
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: script.checkers.logs(2).keys() == set("ABC"))
+    report, script.maps.report = script.maps.report, lambda _: None
+    script.maps.move(1, "DEF")
+    script.run_ticks(seconds=0.5)
+    assert script.group("A").configuration.voters == tuple("ABC")
+    assert script.group("A", 2).configuration_index
+    script.maps.report = report
+    assert script.is_healed()
+
+
+def test_a_node_votes_as_if_it_had_its_dropped_copy_also_after_a_restart() -> None:
+    script = written(spare="D")
+    log = script.group("C").log
+    request = VoteRequest(1, log.last_term + 9, log.last - 1, log.last_term, False, True)
+    script.slow_journals = "C"
+    script.maps.move(1, "ABD")
+    script.run_ticks(seconds=0.5)
+    assert 1 in script.stores["C"].logs, "the journal does not have the end of the log yet"
+    script.slow_journals = ""
+    assert script.run_ticks(until=lambda: 1 not in script.stores["C"].logs)
+    script.stop("C")
+    script.start("C")
+    script.isolate("C")
+    script.connect_all()
+    script.inject("BC", request)
+    assert not script.unread("CB", Vote)
+
+
+@pytest.mark.parametrize("side", ["BC", "DEF"])
+def test_one_set_of_a_joint_change_elects_no_leader(side: str) -> None:
+    script = begin_joint_change("ABC", "DEF")
+    script.run_ticks("BCDEF", seconds=0.03)
+    script.hand_over(side[0], "")
+    script.run_ticks(side, seconds=0.1)
+    assert script.group(side[0]).votes.keys() == set(side)
+    assert script.find_leaders() == ["A"]
+
+
+def test_the_next_leader_commits_a_change_only_after_an_fsync() -> None:
+    script = written()
+    script.stop("C")
+    script.slow_logs = "B"
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: script.group("B").log.split_index > 0)
+    script.hand_over("B", "")
+    script.run_ticks(seconds=0.2)
+    assert script.find_leaders() == ["B"]
+    assert not script.checkers.logs(2)
+
+
+def test_both_parts_of_a_damaged_copy_are_damaged() -> None:
+    script = written()
+    script.processes["C"].jobs |= {("copy", number): repeat("") for number in (1, 2)}
+    script.damage("C", "")
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: 2 in script.stores["C"].logs)
+    assert script.group("C", 2).is_damaged
+
+
+def test_a_copy_neither_follows_nor_campaigns_while_a_snapshot_replaces_it() -> None:
+    script = written()
+    process, last = script.processes["B"], script.group("B").log.last
+    script.damage("B", "")
+    assert script.run_ticks(until=lambda: script.counts["repairs"] > 0)
+    job, process.jobs["copy", 1] = process.jobs["copy", 1], repeat("")
+    script.inject("AB", TakeOver(1, script.group("B").term))
+    script.run_ticks(seconds=0.2)
+    script.write(b"2")
+    script.run_ticks(seconds=0.2)
+    assert script.group("B").log.last == last
+    process.jobs["copy", 1] = job
     assert script.is_healed()

@@ -3,7 +3,18 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
+from msgspec.structs import replace
 
+from cluster.replication.messages import (
+    LaterTerm,
+    Match,
+    Probe,
+    Replicate,
+    TakeOver,
+    Vote,
+    VoteRequest,
+)
 from tests.sim.replication.script import Script
 
 
@@ -209,3 +220,116 @@ def test_a_full_disk_stops_only_its_node(full: str) -> None:
     script.disks[full].is_full = False
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3
+
+
+@pytest.mark.parametrize("need", [2, 3])
+def test_a_read_needs_an_acknowledgement_of_its_own_tick_and_group(need: int) -> None:
+    script = Script("ABC", "ADE")
+    script.elect("A", 1)
+    script.elect("A", 2)
+    write = script.send("A", "SET", b"k", b"v")
+    for name in "ABC":
+        script.deliver(name, "")
+    script.cut("AB", "AC")
+    read, other = (script.send("A", "GET", b"k", group=n, need=need) for n in (1, 2))
+    script.run_ticks(seconds=0.1)
+    assert write.end is not None and other.end is not None
+    assert read.end is None
+
+
+def test_only_the_last_message_of_a_large_tick_is_acknowledged() -> None:
+    script = Script("ABC", "ABC")
+    script.elect("A", 1)
+    state = script.elect("A", 2).core.state
+    state.options = evolve(state.options, message_bytes_max=1)
+    script.run_ticks("B", seconds=0.01)
+    for group in (1, 2):
+        script.send("A", "SET", b"k", b"v", group=group)
+    script.deliver("A", "")
+    assert [bool(one.tick) for one in script.unread("AB", Replicate)] == [False, True]
+
+
+def test_a_deposed_leader_cannot_commit_the_entries_of_its_successor() -> None:
+    script = Script("ABCDE")
+    script.elect("C")
+    script.cut("CA", "CD", "CE")
+    script.send("C", "SET", b"k", b"v")
+    script.run_ticks(seconds=0.03)
+    index = script.stores["B"].logs[1].last
+    script.inject("AB", Replicate(0, False, 0, 0, [], [], {1: index}, b""))
+    assert script.values() == [{}] * 5
+
+
+def isolated_follower() -> tuple[Script, VoteRequest]:
+    """Returns a cluster in which B is cut off, and a request that B would grant."""
+    script = Script()
+    script.elect("A")
+    script.write(b"1")
+    assert script.is_healed()
+    script.isolate("B")
+    log = script.group("B").log
+    return script, VoteRequest(1, log.last_term + 1, log.last, log.last_term, False, True)
+
+
+def test_a_vote_in_a_known_term_outlasts_a_restart() -> None:
+    script, request = isolated_follower()
+    script.inject("AB", LaterTerm(1, request.term))
+    script.inject("AB", request)
+    assert script.unread("BA", Vote)
+    script.stop("B")
+    script.start("B")
+    script.connect_all()
+    script.inject("CB", request)
+    assert not script.unread("BC", Vote)
+
+
+def test_a_candidate_votes_only_for_itself() -> None:
+    script, request = isolated_follower()
+    script.inject("AB", TakeOver(1, request.term - 1))
+    assert script.unread("BC", VoteRequest) == [request]
+    script.inject("CB", request)
+    assert not script.unread("BC", Vote)
+
+
+def test_a_vote_of_an_earlier_term_does_not_count() -> None:
+    script, request = isolated_follower()
+    script.inject("AB", TakeOver(1, request.term - 1))
+    script.inject("CB", Vote(1, request.term - 1, False, False))
+    assert "B" not in script.find_leaders()
+    script.inject("CB", Vote(1, request.term, False, False))
+    assert "B" in script.find_leaders()
+
+
+def test_each_vote_waits_for_its_own_journal_record() -> None:
+    script, request = isolated_follower()
+    script.slow_journals = "B"
+    script.inject("AB", request)
+    script.inject("CB", replace(request, term=request.term + 1))
+    script.processes["B"].finish_save()
+    script.run_ticks("B", seconds=0.01)
+    assert script.unread("BA", Vote)
+    assert not script.unread("BC", Vote)
+
+
+def test_a_node_follows_a_leader_only_when_it_has_saved_the_term() -> None:
+    script = Script()
+    script.elect("A")
+    script.slow_journals = "B"
+    script.cut("BC", "CB")
+    script.hand_over("C", "")
+    assert script.run_ticks("AC", until=lambda: script.leads("C"))
+    (probe,) = script.unread("CB", Probe)
+    for _ in range(2):  # the leader repeats its probe
+        script.inject("CB", probe)
+    assert not script.unread("BC", Match)
+    script.slow_journals = ""
+    script.run_ticks("B", seconds=0.01)
+    assert script.unread("BC", Match)
+
+
+def test_a_single_voter_leads_only_when_it_has_saved_the_term() -> None:
+    script = Script("A")
+    script.slow_journals = "A"
+    assert not script.run_ticks(until=lambda: script.leads("A"), seconds=0.2)
+    script.slow_journals = ""
+    assert script.run_ticks(until=lambda: script.leads("A"))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
+from typing import TypeVar
 
 from cluster.replication.group import Group
-from cluster.replication.messages import TakeOver, encode_messages
+from cluster.replication.messages import Message, TakeOver, decode_messages, encode_messages
 from tests.sim.replication.disk import Disk, Killed
 from tests.sim.replication.linearizability import Operation
 from tests.sim.replication.maps import Maps
@@ -35,6 +36,7 @@ CALM: dict[str, object] = {
     "reads": (99,),
 }
 STEP_S = 0.002
+M = TypeVar("M")
 
 
 class Script(World):
@@ -64,6 +66,8 @@ class Script(World):
         )
         self._clients = count(1000)
         self._kill_at: tuple[str, int] | None = None
+        self.slow_logs = self.slow_journals = ""
+        """The nodes on which no fsync of this file ends."""
 
     def kill_at(self, name: str, place: int) -> None:
         """Kill a node when it has passed so many places at which a process can be killed."""
@@ -75,6 +79,15 @@ class Script(World):
             self._kill_at = (name, place - 1) if place else None
             if not place:
                 raise Killed
+
+    def finish_syncs(self) -> None:
+        for name, process in self.processes.items():
+            if process.saves and name not in self.slow_journals:
+                process.finish_save()
+                process.is_woken = True
+            if process.store.sync_offset is not None and name not in self.slow_logs:
+                process.store.finish_sync()
+                process.is_woken = True
 
     def run_ticks(
         self,
@@ -194,3 +207,16 @@ class Script(World):
         """Hold back all messages from and to a node."""
         for other in self.names:
             self.cut(name + other, other + name)
+
+    def inject(self, direction: str, *messages: Message) -> None:
+        """Let a node receive messages that its peer has not sent, and run a few of its ticks."""
+        sender, name = direction
+        process = self.processes[name]
+        process.core.receive(process.connections[sender][1], messages, self.clock(name))
+        self.run_ticks(name, seconds=0.01)
+
+    def unread(self, direction: str, kind: type[M]) -> list[M]:
+        """Return the messages of a kind that are on their way."""
+        sender, name = direction
+        queue = self.processes[sender].connections[name][0].queues[name]
+        return [m for data in queue if data for m in decode_messages(data) if type(m) is kind]
