@@ -81,7 +81,8 @@ class Node:
             self.core.state, engine, wakeup, request_tick, lambda: BYTES_PER_S, lambda: 0
         )
         self.writes: list[Write] = []
-        self.epoch = 0
+        self.epoch = self.save_number = 0
+        self.is_journal_slow = False
 
     def records(self, keyspace: int = 0) -> dict[bytes, bytes]:
         pairs = self.engine.store.scan(b"", b"\xff")
@@ -128,7 +129,9 @@ class Pair:
         result, node.writes = core.finish(now, node.writes), []
         assert result.error is None
         if result.save is not None:
-            core.saved(result.save.number)
+            node.save_number = result.save.number
+        if core.state.saved_number < node.save_number and not node.is_journal_slow:
+            core.saved(node.save_number)
         for report in core.take_reports():
             self.maps.report(report)
         for _, messages in result.messages:
@@ -387,3 +390,29 @@ async def test_work_that_a_split_interrupts_is_repeated_without_an_alarm(
         await pair.run_until(lambda: not any(group.log.is_estimate for group in groups.values()))
     assert "partition 1 has changed during the flush" in caplog.text
     assert max(record.levelno for record in caplog.records) < logging.WARNING
+
+
+async def test_a_snapshot_is_installed_only_when_the_journal_has_the_end_of_the_old_log(
+    autojump_clock: MockClock,
+) -> None:
+    async with running() as pair:
+        await pair.run_halfway()
+        pair.b.is_journal_slow, end = True, trio.current_time() + 10
+        await pair.run_until(lambda: trio.current_time() > end)
+        assert 1 in pair.b.core.state.installing and 1 not in pair.b.engine.groups.logs
+        pair.b.is_journal_slow = False
+        await pair.run_to_end()
+
+
+async def test_keys_are_not_reclaimed_before_their_partitions_have_adopted_them(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running() as pair:
+        expected = pair.a.records()
+        pair.a.engine.store.group_logs.has_dropped = True  # as after leaving another cluster
+        with monkeypatch.context() as patch:
+            patch.setattr(copies, "create_copies", lambda *_: None)
+            await pair.run_until(lambda: trio.current_time() > 30)
+        pair.a.core.state.review()
+        await pair.run_to_end()
+        assert pair.b.records() == expected

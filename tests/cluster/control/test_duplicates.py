@@ -61,3 +61,12 @@ def test_a_moved_node_serves_although_its_old_address_neither_answers_nor_refuse
     world.run_until(lambda: moved.state.is_disputed)
     world.run_until(lambda: map_of(other).members[old.node].endpoint == moved.port.endpoint, 60.0)
     world.run_until(world.is_agreed)
+
+
+def test_a_copy_of_the_only_voter_stops_while_the_other_member_is_down() -> None:
+    world = formed(2, is_stop_expected=True)
+    other, voter = sorted(world.machines, key=lambda machine: machine.state.log.is_leader)
+    world.world.crash(other, "kept")
+    copy = start_copy(world, voter)
+    assert not world.network.run_for(20.0, lambda: copy.map is not None)
+    assert "has this node's id" in copy.stopped_for
