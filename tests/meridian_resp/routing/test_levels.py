@@ -11,6 +11,7 @@ from trio.abc import Clock
 
 from cluster.metadata.member_changes import placeholders
 from meridian_resp.config.choices import AppendFsync
+from meridian_resp.routing.replicas import LEADERSHIP_LOST
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import client_port
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
@@ -399,3 +400,46 @@ async def test_a_pipeline_on_a_large_document_runs_once_and_at_one_stays_on_the_
     client.send(*[f"CONSISTENCY ONE JSON.GET {A} .n"] * 4)
     await trio.sleep(0.01)
     assert await client.take() == ["4"] * 4
+
+
+async def test_a_write_is_not_repeated_when_its_leader_steps_down(autojump_clock: Clock) -> None:
+    async with joined(4, quorum_timeout_ms=4000) as servers:
+        servers.held |= {(2, 1), (3, 1)}
+        assert await servers.ask(4, f"INCR {A}") == LEADERSHIP_LOST
+        assert await servers.ask(4, f"GET {A}") == "1"
+
+
+async def test_a_long_reply_and_flushall_wait_for_a_majority(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"RPUSH {A} {'x ' * 5000}")
+    servers.held |= {(1, 2), (1, 3)}
+    for number, command in ((1, f"LRANGE {A} 0 -1"), (4, "FLUSHALL")):
+        client = servers.connect(number)
+        client.send(command)
+        await trio.sleep(0.3)
+        assert await client.take() == []
+
+
+async def test_wait_does_not_confirm_a_lost_write_because_of_a_later_one(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    servers.held |= {(1, 2), (1, 3)}
+    assert await client.ask(f"CONSISTENCY ONE SET {A} lost") == "OK"
+    servers.kill(1)
+    assert await client.ask(f"GET {A}") is None
+    assert await client.pipeline(f"SET {{{A}}}other 1", "WAIT 1 100") == ["OK", 0]
+
+
+async def test_a_request_does_not_overtake_one_that_the_former_leader_will_refuse(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    servers.held.add((4, 1))
+    client.send(f"RPUSH {A} first")
+    await servers[1].serving.resign()
+    client.send(f"RPUSH {A} second")
+    await trio.sleep(0.1)
+    servers.heal()
+    assert await client.replies(2) == [1, 2]

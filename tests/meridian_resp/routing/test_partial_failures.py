@@ -148,3 +148,19 @@ async def test_flushall_that_fails_after_some_partitions_does_not_claim_to_have_
     for number in (1, 2, 3):
         servers.kill(number)
     assert (await client.replies(1))[0].startswith("UNKNOWN Some keys may be left")
+
+
+@pytest.mark.parametrize("number", [1, 4])
+async def test_a_write_in_an_undone_tick_is_not_acknowledged(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    client = servers.connect(number)
+    await client.ask("PING")
+    servers.held.add((4, 1))
+    client.send(f"SET {A} 1")
+    if number == 4:
+        await client.take()
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    servers.heal()
+    assert await client.replies(1) == ["ERR undone"]
+    assert await client.ask(f"GET {A}") is None
