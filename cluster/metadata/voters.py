@@ -118,9 +118,12 @@ def _needs_voter_outside_home(view: VoterView, voters: Sequence[NodeId]) -> bool
     """Whether one of three voters is outside the home, and no member at home can replace it.
 
     It may have restarted with a wrong `datacenter`. Without it, the log would have a single voter.
-    The two at home are a majority, so they do not depend on it.
+    The two at home are a majority, so they do not depend on it. But if one of the three is dead,
+    the log would need both others, and a single voter at home fails less often.
     """
     if not (len(voters) == 3 and len(view.eligible) == 2 and view.eligible.issubset(voters)):
+        return False
+    if Condition.DEAD in map(view.conditions.get, voters):
         return False
     [node] = set(voters) - view.eligible
     third = view.map.members.get(node)

@@ -245,3 +245,13 @@ def test_the_home_never_needs_a_voter_outside_it() -> None:
     current = with_copies_and_outsiders(4, "dc2", N3, N4)
     assert target_voters(view_of(current, Configuration.of(N1, N3, N4))) == [N1]
     assert target_voters(view_of(current, Configuration.of(N1))) == [N1]
+
+
+@pytest.mark.parametrize("down", [N2, N3])
+def test_the_voter_outside_the_home_stays_only_while_none_of_the_three_is_dead(
+    down: NodeId,
+) -> None:
+    """Otherwise the log would need both remaining voters, and one may be outside the home."""
+    current, voters = with_copies_and_outsiders(3, "dc2", N3), Configuration.of(N1, N2, N3)
+    assert next_voter_step(view_of(current, voters, silent=(down,))) is None
+    assert target_voters(view_of(current, voters, dead=(down,))) == [N1]

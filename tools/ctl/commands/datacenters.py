@@ -117,7 +117,7 @@ def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
 
 
 def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
-    """Returns whether the home has all voters of the metadata log, or its only two of three.
+    """Returns whether the home has all voters of the metadata log, or a live majority of three.
 
     Raises:
         Failure: they cannot move there, or the asked node cannot confirm it.
@@ -128,7 +128,8 @@ def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
         for it in nodes
         if it.datacenter == home and it.state == "active" and "rebalancer" in it.roles
     ]
-    keeps_third = len(voters) == 3 and len(able) == 2 and all(it in voters for it in able)
+    voting = [it for it in able if it in voters and it.copies is not None]  # they have replied
+    keeps_third = len(voters) == 3 and len(able) == len(voting) == 2
     if keeps_third or {it.datacenter for it in voters} == {home}:
         # Only a voter can tell whether a node that has not replied votes.
         silent = [it for it in nodes if it.is_member and it.copies is None]

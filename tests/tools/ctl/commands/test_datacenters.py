@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata.commands import (
     AcceptLoss,
+    AddMember,
     ApplyWantedOwners,
     MoveSlots,
     ReportVoters,
@@ -28,7 +29,7 @@ from cluster.requests import Done, Request
 from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
-from tests.cluster.placement.test_keeping import cluster_with, restart, settled
+from tests.cluster.placement.test_keeping import capable, cluster_with, restart, settled
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands import datacenters
@@ -234,3 +235,15 @@ def test_a_switchover_names_a_voter_that_has_left_the_new_home(
     code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")
     assert code == 1 and "unpin" not in complaint
     assert "is in datacenter typo" in complaint and "Do not stop the old home" in complaint
+
+
+def test_a_switchover_is_not_done_while_the_metadata_log_needs_the_old_home(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current = finish_moves(run(with_copies(Role.STORAGE), SetHome("dc2")))
+    added = [AddMember(replace(capable(n, "dc2"), roles=Role.REBALANCER)) for n in (6, 7)]
+    cluster, voters = fake_cluster(run(current, *added), node_id(7)), (0, 6, 7)
+    set_metadata_voters(cluster, voters)
+    cluster.metadata_status = MetadataStatus(role="follower", voters=tuple(map(node_id, voters)))
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
+    assert ran(cluster, capsys, "datacenter", "switchover", "dc2", "--wait")[0] == 1
