@@ -76,6 +76,9 @@ class OtherClusters:
             elif now >= meeting.ends_at:
                 self._join(request_id, meeting.endpoints)
             elif now >= meeting.repeat_at:
+                if meeting.awaited:
+                    # Gossip can miss the leader, and the next exchange may be 30 s away.
+                    self._state.swim.force_sync(now)
                 self._ask(request_id, meeting)
 
     def meet(self, request_id: int, request: r.Meet) -> None:

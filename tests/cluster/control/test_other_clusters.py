@@ -6,6 +6,7 @@ import pytest
 
 from cluster import requests as r
 from cluster.identity import Endpoint
+from cluster.membership.options import SwimOptions
 from cluster.metadata.commands import SetMemberState
 from cluster.metadata.values import MemberState
 from cluster.options import ControlOptions
@@ -158,3 +159,16 @@ def test_a_join_waits_for_all_new_nodes_that_answer() -> None:
     endpoints = tuple(machine.port.endpoint for machine in fresh)
     world.must(world.machines[0], r.Meet(endpoints, needs_answer=True))
     assert {map_of(machine).cluster for machine in fresh} == {map_of(world.machines[0]).cluster}
+
+
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_a_join_succeeds_although_gossip_misses_the_leader(is_asked: bool) -> None:
+    swim = SwimOptions(retransmit_multiplier=1)
+    world = CalmWorld(1, options=ControlOptions(swim=swim, is_auto_rebalance=False))
+    [member] = world.machines
+    world.must(member, r.Form())
+    for _ in range(7):
+        fresh = world.world.add(world.options)
+        asked, other = (fresh, member) if is_asked else (member, fresh)
+        world.must(asked, r.Meet((other.port.endpoint,), needs_answer=True))
+        member = fresh
