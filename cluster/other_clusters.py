@@ -38,6 +38,8 @@ class _Meeting:
     needs_answer: bool
     ends_at: float
     repeat_at: float
+    #: No reply before this time completes the request, so that the other endpoints can answer.
+    done_from: float
     #: The nodes that have answered, but are not yet in one cluster with this node.
     awaited: set[Endpoint] = field(factory=set)
 
@@ -88,7 +90,9 @@ class OtherClusters:
             self._join(request_id, request.endpoints)
             return
         timeout_s = _ANSWER_TIMEOUT_S if needs_answer else state.options.meet_timeout_s
-        meeting = _Meeting(request.endpoints, needs_answer, state.now + timeout_s, state.now)
+        now, endpoints = state.now, request.endpoints
+        done_from = now + _REPEAT_S if needs_answer and len(endpoints) > 1 else now
+        meeting = _Meeting(endpoints, needs_answer, now + timeout_s, now, done_from)
         self._meetings[request_id] = meeting
         self._ask(request_id, meeting)
 
@@ -99,7 +103,7 @@ class OtherClusters:
         own = state.bootstrap.cluster
         if own is not None and message.cluster not in (None, own):
             text = _refusal(endpoint, message, own_has_keys=state.data.key_count() > 0)
-            if meeting.awaited:
+            if endpoint in meeting.awaited:
                 text += _ADDED_TWICE
         elif meeting.needs_answer and own is not None and message.cluster is None and message.keys:
             text = f"ERR {endpoint} has keys of its own. Start it with an empty directory"
@@ -110,7 +114,7 @@ class OtherClusters:
             return
         else:
             meeting.awaited.discard(endpoint)
-            if not meeting.awaited:
+            if not meeting.awaited and state.now >= meeting.done_from:
                 self._join(message.token, meeting.endpoints)
             return
         del self._meetings[message.token]

@@ -172,3 +172,22 @@ def test_a_join_succeeds_although_gossip_misses_the_leader(is_asked: bool) -> No
         asked, other = (fresh, member) if is_asked else (member, fresh)
         world.must(asked, r.Meet((other.port.endpoint,), needs_answer=True))
         member = fresh
+
+
+def test_a_join_waits_for_a_new_node_that_answers_after_a_member() -> None:
+    world = formed()
+    first, second, _ = world.machines
+    fresh = world.world.add(world.options)
+    world.world.pause(fresh, 0.1)
+    world.must(first, r.Meet((second.port.endpoint, fresh.port.endpoint), needs_answer=True))
+    assert fresh.state.bootstrap.cluster == map_of(first).cluster
+
+
+def test_a_join_advises_no_removal_of_a_node_that_was_in_another_cluster_before() -> None:
+    world = two_clusters()
+    first, second = world.machines
+    fresh = world.world.add(world.options)
+    world.world.pause(second, 0.1)
+    join = r.Meet((fresh.port.endpoint, second.port.endpoint), needs_answer=True)
+    text = world.refused(first, join)
+    assert "another cluster" in text and "decommission" not in text
