@@ -65,7 +65,7 @@ def test_failure_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
         (["mixed", "--seconds", "0.5"], "0.5: must be a whole number"),
         (["compare", "--tests", "set,none"], "none: must be one of"),
         (["mixed", "--phases", "loud"], "loud: must be one of quiet"),
-        (["compare", "--clients", "x"], "invalid positive value"),
+        (["compare", "--clients", "x"], "must be a whole number"),
         (["compare", "--json", "--markdown"], "not allowed with"),
         ([], "required"),
     ],
