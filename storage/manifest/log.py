@@ -203,7 +203,8 @@ class ManifestLog:
         if self._is_current_doubtful:
             self._files.sync_dir()
             if self._files.exists(CURRENT):  # a failed rename may have taken effect
-                _, self._number = decode_current(self._files.read(CURRENT))
+                with contextlib.suppress(CorruptionError):  # CURRENT is replaced below
+                    _, self._number = decode_current(self._files.read(CURRENT))
             self._is_current_doubtful = False
             self._remove_others()
         number = self._number + 1

@@ -384,3 +384,20 @@ def test_a_power_failure_after_an_error_leaves_a_valid_manifest(is_rotated, is_r
         log.append(value(3, size=5000))
         assert log.state == open_manifest(files.crash_clone(rng, "dropped")).state
     assert all(1 in found(open_manifest(crashed).state) for crashed in crashes)
+
+
+def test_a_damaged_current_is_replaced_after_a_failed_rotation(monkeypatch):
+    files = CrashableFileSystem()
+    log = open_manifest(files)
+
+    def fail(source, target):
+        raise OSError(errno.EIO, "Input/output error")
+
+    log.append(value(1))
+    log.in_doubt = True
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="Input/output"):
+        patch.setattr(files, "rename", fail)
+        log.append(value(2))
+    files.create(CURRENT).append(b"damage")
+    log.append(value(3))
+    assert found(open_manifest(files).state) >= {1, 3}
