@@ -523,8 +523,15 @@ class Snapshots:
             if source.level == 0 and await self._compactor.prepare_clear():
                 return True
             job = self._clear(keys, {source.table.number})[0]
-            edit = job.edit(JobResult(tables=await self._rewrite(job, slots)))
-            await self._sync()  # the drop of the group; a lost table needs no merge, which syncs
+            tables = await self._rewrite(job, slots)
+            try:
+                # The drop must be durable first. A merge syncs, but a lost table is not merged.
+                await self._sync()
+            except BaseException:
+                with trio.CancelScope(shield=True):
+                    await self._remove_unlisted(tables)
+                raise
+            edit = job.edit(JobResult(tables=tables))
             await self._installer.install(lambda: edit, self._compactor.wakeup.ring)
             return True
 

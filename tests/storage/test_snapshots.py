@@ -632,6 +632,28 @@ async def test_a_dropped_group_does_not_return_without_its_lost_table(
             assert not found.groups.logs
 
 
+async def test_a_reclaim_that_cannot_sync_the_log_leaves_no_new_table(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    def fail_log(call: int, operation: str, name: str) -> None:
+        if operation == "map" and 2 in engine.groups.logs:  # during the merge
+            engine.groups.drop(engine.groups.logs[2])
+        if operation == "sync" and name.endswith(".wal") and not engine.groups.logs:
+            raise OSError(errno.EIO, "Input/output error")
+
+    files = CrashableFileSystem()
+    async with running(files, fsync=FsyncPolicy.NO) as engine:
+        await write(engine, Random(1), [1, 2], 9)
+        await engine.flush()
+        before = {name for name in files.names() if name.endswith(".sst")}
+        engine.groups.drop(engine.groups.logs[1])
+        files.on_call = fail_log
+        with pytest.raises(WriteRefusedError):
+            await engine.snapshots.reclaim()
+        assert {name for name in files.names() if name.endswith(".sst")} == before
+        files.on_call = None
+
+
 async def test_an_installed_snapshot_survives_a_power_failure(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
