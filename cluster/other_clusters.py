@@ -166,8 +166,8 @@ def _timed_out(meeting: _Meeting) -> r.RequestRefused:
     if meeting.awaited:
         names = ", ".join(sorted(map(str, meeting.awaited)))
         text = (
-            f"ERR this node has reached {names}, but the cluster has not added the new node yet. "
-            "See meridian-ctl status on a member, and the log of the new node"
+            f"ERR this node has reached {names}, but the cluster has not added the new node yet "
+            "(see meridian-ctl status on a member, and the log of the new node)"
         )
         return r.RequestRefused(text, is_unknown=True)
     return r.RequestRefused(

@@ -62,7 +62,7 @@ class VoterView:
 def eligible_members(current: ClusterMap) -> frozenset[NodeId]:
     """Returns the active members with the rebalancer role.
 
-    If other datacenters have copies, only members at home vote, so that the home needs no other.
+    If other datacenters have copies, only members at home are eligible.
     A member that has restarted in another datacenter counts as long as it is placed at home.
     If there are none, the conditions are relaxed, because the log always needs a voter.
     """

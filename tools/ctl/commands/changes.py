@@ -120,7 +120,7 @@ def _add_members(commands: Commands) -> None:
 
 def run_join(options: argparse.Namespace) -> Iterator[Line]:
     """Connects to the nodes. Nodes of one cluster then find each other automatically."""
-    done = f"connecting to {', '.join(options.nodes)}; see meridian-ctl nodes"
+    done = "connected; meridian-ctl nodes lists the nodes"
     yield from _change(options, "JOIN", *options.nodes, done=done)
 
 

@@ -43,7 +43,7 @@ def test_join_connects_to_all_given_nodes(capsys: pytest.CaptureFixture[str]) ->
     code, lines, _ = ran(cluster, capsys, "join", "10.0.0.2:7400", "db3")
     assert (code, lines) == (
         0,
-        ["connecting to 10.0.0.2:7400, db3; see meridian-ctl nodes"],
+        ["connected; meridian-ctl nodes lists the nodes"],
     )
     assert cluster.asked == [
         Meet((Endpoint("10.0.0.2", 7400), Endpoint("db3", 17400)), needs_answer=True)
