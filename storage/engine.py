@@ -42,7 +42,7 @@ from storage.group_state import LiveKeyspaces
 from storage.groups import Groups
 from storage.keeper import Keeper
 from storage.keys import SLOT_COUNT
-from storage.options import MEGABYTE, FsyncPolicy, StorageOptions
+from storage.options import MEGABYTE, StorageOptions
 from storage.os_files import OsFileSystem
 from storage.snapshots import Snapshots
 from storage.statistics import Durations, LevelStatistics, StorageStatistics
@@ -240,7 +240,6 @@ class Engine:
         self.store.install_tables(tables.sources(), tables.system_records())
         self.store.begin(recovered, writer)
         self._recovered_batches = recovered.batches
-        self.store.log.keep_copies(self._keeps_copies())
         self.groups.backlog.open()
         if writer is None:
             try:
@@ -414,12 +413,7 @@ class Engine:
         self._table_set.cache.releases_pages = options.data_bytes_max > 0
         self._compactor.wakeup.ring()
         self._executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
-        self.store.log.keep_copies(self._keeps_copies())
         self.store.sync_wakeup.ring()
-
-    def _keeps_copies(self) -> bool:
-        """Returns whether unsynced records stay in memory, for a rewrite after a failed sync."""
-        return self.store.options.fsync is not FsyncPolicy.NO or self.store.group_logs.is_used
 
     def statistics(self) -> StorageStatistics:
         """Returns the current statistics."""

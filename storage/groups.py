@@ -201,8 +201,6 @@ class Groups:
     def _append_with_positions(self, entries: Sequence[bytes]) -> int:
         group_logs = self._store.group_logs
         if not group_logs.is_used:
-            # After a failed fsync, the entries are written again from these copies.
-            self._store.log.keep_copies(True)
             self.backlog.begin()
         end_offset = self._store.append(encode_payload([group_logs.encode_unwritten(), *entries]))
         group_logs.unwritten.clear()

@@ -135,8 +135,7 @@ class Store:
         self.sync_wakeup = Wakeup()
         self.flush_wakeup = Wakeup()
         self.keeper_wakeup = Wakeup()
-        keep = options.fsync is not FsyncPolicy.NO
-        self.log = WriteAheadLog(files, options.segment_bytes, salt, keep_unsynced=keep)
+        self.log = WriteAheadLog(files, options.segment_bytes, salt)
         self._blocked: str | None = str(ClosedError())
         self._append_error: OSError | None = None
         self._reserve_error: OSError | None = None

@@ -4,7 +4,8 @@
   it. `on_synced` then releases the replies that wait for it.
 * `everysec`: the log is synced once a second, and when a segment is sealed, because unsynced
   records are kept in memory.
-* `no`: only sealed segments are synced, so that their files can be closed.
+* `no`: sealed segments are synced, so that their files can be closed. The open one is synced only
+  to limit the unsynced records in memory.
 
 When the log has been idle for a second, one more sync makes the durable mark itself durable.
 
@@ -32,6 +33,8 @@ logger = logging.getLogger(__name__)
 
 SYNC_INTERVAL_S = 1.0
 RETRY_INTERVAL_S = 1.0
+#: With the policy `no`, more unsynced bytes than this cause a sync within `SYNC_INTERVAL_S`.
+UNSYNCED_BYTES_MAX = 8 << 20
 
 
 class Syncer:
@@ -95,8 +98,11 @@ class Syncer:
                 if self._store.log.sync_target() is not None:
                     await self._sync_once()
             else:
-                await self._store.sync_wakeup.wait()
-                if self._is_requested or self._store.log.has_sealed_unsynced():
+                await self._store.sync_wakeup.wait(SYNC_INTERVAL_S)
+                await self._forget()
+                log = self._store.log
+                is_long = log.appended_offset - log.synced_offset > UNSYNCED_BYTES_MAX
+                if is_long or self._is_requested or log.has_sealed_unsynced():
                     await self._sync_once()
 
     async def sync_now(self) -> None:

@@ -11,9 +11,7 @@ A failed append is undone (writer.py). A failed *sync* must not be repeated on t
 kernel may have marked the lost pages as clean, so a second attempt would wrongly report success.
 Instead, the records since the last successful sync, which are kept in memory for this purpose, are
 written to a new segment with `synced_offset` as its base offset. Readers ignore records from that
-offset on in older segments. Until this has succeeded, appending is impossible. With
-`keep_unsynced=False` (fsync policy `no`, which promises no durability), no records are written
-again and the log continues in a new segment.
+offset on in older segments. Until this has succeeded, appending is impossible.
 
 After each sync, the durable offset is written to the open segment (durable_mark.py). The next sync
 makes this mark durable. So after the last write, one extra sync runs just for the mark.
@@ -124,14 +122,7 @@ class WriteAheadLog:
             a simulation need not choose it.
     """
 
-    def __init__(
-        self,
-        files: FileSystem,
-        segment_bytes: int,
-        salt: Callable[[], int],
-        *,
-        keep_unsynced: bool = True,
-    ) -> None:
+    def __init__(self, files: FileSystem, segment_bytes: int, salt: Callable[[], int]) -> None:
         self.writer: SegmentWriter | None = None
         self.spare: File | None = None
         self.appended_offset = 0
@@ -146,9 +137,6 @@ class WriteAheadLog:
         self._files = files
         self.resize(segment_bytes)
         self._salt = salt
-        self._keeps_copies = keep_unsynced
-        #: There are copies of all unsynced records after this offset.
-        self._copies_from = 0
         self._sealed_unsynced: list[SegmentWriter] = []
         #: The offset in the newest mark, which the next sync makes durable.
         self._written_mark = 0
@@ -199,17 +187,16 @@ class WriteAheadLog:
         writer = self.writer
         assert writer is not None and not writer.broken
         end = writer.append(payload)
-        if self._keeps_copies:
-            copies, ends, synced = self._copies, self._copy_ends, self.synced_offset
-            copies.append(payload)
-            ends.append(end)
-            # Each append drops up to two old copies, so that they disappear soon after a sync.
+        copies, ends, synced = self._copies, self._copy_ends, self.synced_offset
+        copies.append(payload)
+        ends.append(end)
+        # Each append drops up to two old copies, so that they disappear soon after a sync.
+        if ends[0] <= synced:
+            ends.popleft()
+            copies.popleft()
             if ends[0] <= synced:
                 ends.popleft()
                 copies.popleft()
-                if ends[0] <= synced:
-                    ends.popleft()
-                    copies.popleft()
         self.appended_offset = end
         return end
 
@@ -250,9 +237,8 @@ class WriteAheadLog:
             raise
         if opening:
             self.appended_offset = writer.appended_offset
-            if self._keeps_copies:
-                self._copies.append(opening)
-                self._copy_ends.append(self.appended_offset)
+            self._copies.append(opening)
+            self._copy_ends.append(self.appended_offset)
         sealed, self.writer = self.writer, writer
         self.last_number += 1
         if sealed is not None:
@@ -342,14 +328,6 @@ class WriteAheadLog:
             copies.popleft()
         return bool(ends) and ends[0] <= synced
 
-    def keep_copies(self, keep: bool) -> None:
-        """Starts or stops keeping copies of unsynced records."""
-        if keep and not self._keeps_copies:
-            self._copies_from = self.appended_offset
-        elif not keep:
-            self._drop_copies()
-        self._keeps_copies = keep
-
     def note_sync_failure(self) -> None:
         """Stops using all files with unsynced records; `rewrite` is the next step."""
         self.sync_failed = True
@@ -367,12 +345,8 @@ class WriteAheadLog:
         """
         spare, self.spare = self.spare, None
         assert spare is not None and self.sync_failed
-        # Records without a copy (policy `no`) remain in the old segments, durable or not.
-        base = self.appended_offset
-        if self._keeps_copies:
-            base = max(self.synced_offset, self._copies_from)
         self.last_number += 1
-        header = SegmentHeader(self.last_number, base, self._salt())
+        header = SegmentHeader(self.last_number, self.synced_offset, self._salt())
         payloads = self.unsynced_payloads()
         return Rewrite(spare, header, (opening, *payloads) if opening else payloads)
 
@@ -384,15 +358,12 @@ class WriteAheadLog:
         if self.writer is not None:
             self.writer.file.close()
         self.writer = writer
-        self._drop_copies()
+        self._copies.clear()
+        self._copy_ends.clear()
         # The offsets of the records have grown by the length of the opening record, if any.
         self.appended_offset = self.synced_offset = self.rewritten_offset = writer.appended_offset
         self.marked_offset = self._written_mark = writer.header.base_offset
         self.sync_failed = False
-
-    def _drop_copies(self) -> None:
-        self._copies.clear()
-        self._copy_ends.clear()
 
     def close(self) -> None:
         """Closes all files without syncing."""

@@ -195,6 +195,47 @@ async def test_failed_append_is_undone_and_probed(
         assert len(versions(engine)) == 2
 
 
+@pytest.mark.parametrize("policy", FsyncPolicy)
+async def test_sync_after_a_failed_sync_is_durable_at_once(
+    autojump_clock: trio.testing.MockClock, policy: FsyncPolicy
+) -> None:
+    """The power fails before a flush can put the records into a table."""
+    files = CrashableFileSystem()
+    async with running(files, policy) as engine:
+        await trio.testing.wait_all_tasks_blocked()
+        put(engine, 1, size=5000)
+        failures = [OSError(errno.EIO, "I/O error")]
+
+        def fail_once(number: int, operation: str, name: str) -> None:
+            if operation == "sync" and name == segment_name(1) and failures:
+                raise failures.pop()
+            if operation == "create" and name.endswith(".sst"):
+                raise OSError(errno.EIO, "I/O error")
+
+        files.on_call = fail_once
+        await engine.sync()
+        assert not failures
+        disk = files.crash_clone(Random(1), "dropped")
+    async with running(disk) as engine:
+        assert len(versions(engine)) == 1
+
+
+async def test_policy_no_limits_the_unsynced_records_in_memory(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    large = StorageOptions("sim", fsync=FsyncPolicy.NO, memtable_size_mb=16, workers=0)
+    engine = Engine(large, CrashableFileSystem(), run_blocking=run_inline)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(engine.run)
+        put(engine, 1, size=7 << 20)
+        await trio.sleep(5)
+        assert engine.synced_offset == 0
+        end = put(engine, 2, size=2 << 20)
+        await trio.sleep(1.1)
+        assert engine.synced_offset == end
+        nursery.cancel_scope.cancel()
+
+
 async def test_failed_sync_is_survived_without_trusting_the_file(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

@@ -18,10 +18,10 @@ from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile, fail_at
 
 
-def open_log(files: FileSystem, *, keep_unsynced: bool = True) -> WriteAheadLog:
+def open_log(files: FileSystem) -> WriteAheadLog:
     """A new log with one open segment of 1 KB."""
     salts = count(1)
-    log = WriteAheadLog(files, 1024, lambda: next(salts), keep_unsynced=keep_unsynced)
+    log = WriteAheadLog(files, 1024, lambda: next(salts))
     log.begin(0, 0, 0, None)
     reserve(log)
     log.rotate()
@@ -125,34 +125,6 @@ def test_a_segment_sealed_during_a_sync_is_closed_by_the_next_one() -> None:
         writer.file.sync()
 
 
-def test_copies_kept_under_a_former_policy_are_not_rewritten() -> None:
-    log = open_log(CrashableFileSystem())
-    log.append(b"kept")
-    log.keep_copies(False)
-    log.append(b"newer, not kept")
-    reserve(log)
-    log.note_sync_failure()
-    rewrite = log.rewrite()
-    assert rewrite.payloads == () and rewrite.header.base_offset == log.appended_offset
-
-
-def test_after_a_change_to_always_a_rewrite_begins_at_the_first_copy() -> None:
-    files = CrashableFileSystem()
-    log = open_log(files, keep_unsynced=False)
-    log.append(b"not kept")
-    since = log.appended_offset
-    log.keep_copies(True)
-    log.append(b"kept")
-    log.keep_copies(True)
-    end = log.appended_offset
-    reserve(log)
-    log.note_sync_failure()
-    rewrite = log.rewrite()
-    assert rewrite.payloads == (b"kept",) and rewrite.header.base_offset == since
-    log.adopt_rewrite(rewrite.run())
-    assert log.appended_offset == log.synced_offset == end
-
-
 def sync(log: WriteAheadLog) -> None:
     """Make everything durable that was appended."""
     target = log.sync_target()
@@ -238,18 +210,6 @@ def test_failed_sync_is_never_repeated_on_the_same_file() -> None:
     assert payloads(files, 2) == [b"doubtful"]
     assert appended == log.appended_offset == log.synced_offset
     assert target.offset == rewrite.header.base_offset
-
-
-def test_policy_no_continues_in_an_empty_segment_after_a_failed_sync() -> None:
-    files = CrashableFileSystem()
-    log = open_log(files, keep_unsynced=False)
-    log.append(b"somewhere")
-    log.note_sync_failure()
-    reserve(log)
-    rewrite = log.rewrite()
-    log.adopt_rewrite(rewrite.run())
-    assert payloads(files, 2) == []
-    assert log.appended_offset == rewrite.header.base_offset
 
 
 def test_reservation_that_fails_leaves_no_file() -> None:
