@@ -1,7 +1,8 @@
 """Sends this node's published messages to the subscribers on all nodes, in order.
 
 A notification, or a message of a transaction or script, may reveal changes. It waits until the
-changes of its tick are committed, and is dropped if they may be lost.
+changes of its tick are committed, and is dropped if they may be lost. A script's message also
+waits for the changes of earlier ticks that the script may have read.
 """
 
 from __future__ import annotations
@@ -57,8 +58,12 @@ class Publishing:
         self._batches_bytes += batch.size
         self._pubsub.outgoing = []
         self.batches.append(batch)
-        if writes and any(one.awaits_commit for one in batch.messages):
-            self._replicas.core.wait(batch, [(one.group, one.group.majority) for one in writes])
+        groups = [one.group for one in writes]
+        if clients := self._pubsub.script_clients:
+            groups += self._replicas.uncommitted_groups(clients)
+            clients.clear()
+        if groups and any(one.awaits_commit for one in batch.messages):
+            self._replicas.core.wait(batch, [(group, group.majority) for group in groups])
         else:
             batch.release()
 

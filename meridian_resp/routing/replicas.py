@@ -380,6 +380,11 @@ class Replicas:
 
     # --- the end of a tick ---
 
+    def uncommitted_groups(self, sessions: set[Session]) -> list[Group]:
+        """Returns the groups with uncommitted entries that the sessions used above level ONE."""
+        used = [group for one, _, (group, need) in self._uses if need != 1 and one in sessions]
+        return [group for group in dict.fromkeys(used) if group.log.waiting]
+
     def take_writes(self) -> list[Write]:
         """Returns what the commands of the tick have changed."""
         changes = self._keyspace.take_writes()

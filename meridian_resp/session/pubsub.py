@@ -104,6 +104,7 @@ class PubSub:
     Attributes:
         outgoing: on a cluster node, the messages of this tick. routing/publications.py delivers
             them on all nodes, including this one.
+        script_clients: on a cluster node, the clients whose scripts have published in this tick.
         queued_bytes: size of the messages of this and earlier ticks that it has not delivered.
     """
 
@@ -121,6 +122,7 @@ class PubSub:
         self._forwarded_bytes_max = forwarded_bytes_max
         self._queued_bytes_max = queued_bytes_max
         self.outgoing: list[Publication] = []
+        self.script_clients: set[Session] = set()
         self.queued_bytes = 0
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
         self.patterns = Topics(b"p", lambda session: session.patterns, _count_common)

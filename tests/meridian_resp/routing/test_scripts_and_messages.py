@@ -211,3 +211,23 @@ async def test_a_script_without_keys_waits_for_the_quorum_each_time(
     assert await client.ask(command) == 1
     servers.isolate(1)
     assert (await client.ask(command)).startswith("NOQUORUM")
+
+
+@pytest.mark.parametrize("keys", [(), (A,)])
+@pytest.mark.parametrize("is_committed", [False, True])
+async def test_a_script_publishes_only_committed_values(
+    servers: JoinedServers, autojump_clock: Clock, keys: tuple[str, ...], is_committed: bool
+) -> None:
+    """The script only reads. An earlier tick has written the value."""
+    script = f"return redis.call('publish', 'news', redis.call('get', '{A}'))"
+    subscriber, writer, reader = [servers.connect(1) for _ in range(3)]
+    await subscriber.ask("SUBSCRIBE news")
+    if not is_committed:
+        servers.isolate(1)
+    writer.send(f"SET {A} new")
+    await trio.sleep(0.05)
+    reply = await reader.ask(request("EVAL", script, len(keys), *keys))
+    assert reply == 1 if is_committed else reply.startswith("NOQUORUM")
+    await reader.ask("PUBLISH news end")
+    texts = [text for _, _, text in await subscriber.take()]
+    assert texts == (["new", "end"] if is_committed else ["end"])
