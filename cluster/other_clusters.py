@@ -30,6 +30,8 @@ _ADDED_TWICE = (
     ". Both clusters may list the new node. Remove it from the one that it has not joined, with "
     "meridian-ctl decommission"
 )
+#: The other members may have keys, and may need the node's slots and vote.
+_NOT_ALONE = ". If its cluster has other nodes, use meridian-ctl decommission instead of the reset"
 
 
 @define(eq=False)
@@ -179,10 +181,13 @@ def _timed_out(meeting: _Meeting) -> r.RequestRefused:
 def _refusal(endpoint: Endpoint, other: NodeStateReply, *, own_has_keys: bool) -> str:
     text = f"ERR {endpoint} is in another cluster ({other.cluster}), and clusters never merge. "
     if not other.keys:
-        return text + "It holds no keys: send it CLUSTER RESET, then send CLUSTER MEET again"
+        return text + (
+            f"It holds no keys: send it CLUSTER RESET, then send CLUSTER MEET again{_NOT_ALONE}"
+        )
     if not own_has_keys:
         return text + (
             f"This node holds no keys: send it CLUSTER RESET, then CLUSTER MEET with {endpoint}"
+            f"{_NOT_ALONE}"
         )
     return text + (
         "Both nodes hold keys: copy those of one cluster to the other, empty it, and send "

@@ -40,6 +40,7 @@ def test_formed_clusters_refuse_to_meet(with_keys: tuple[int, ...], advice: str)
     text = world.refused(first, r.Meet((second.port.endpoint,)))
     assert text.startswith(f"ERR {second.port.endpoint} is in another cluster ({clusters[1]})")
     assert advice in text
+    assert ("decommission instead" in text) == (len(with_keys) < 2)
     world.run(60.0)
     assert [map_of(machine).cluster for machine in world.machines] == clusters
 
@@ -190,4 +191,4 @@ def test_a_join_advises_no_removal_of_a_node_that_was_in_another_cluster_before(
     world.world.pause(second, 0.1)
     join = r.Meet((fresh.port.endpoint, second.port.endpoint), needs_answer=True)
     text = world.refused(first, join)
-    assert "another cluster" in text and "decommission" not in text
+    assert "another cluster" in text and "Both clusters may list" not in text
