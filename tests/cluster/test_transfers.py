@@ -36,6 +36,7 @@ from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.entry_format import KeyCounts, next_keyspace
 from storage.filenames import table_name
+from storage.group_log import GroupLog
 from storage.keys import PACK_SHORT_KEY, keyspace_id_of
 from storage.options import StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
@@ -416,3 +417,39 @@ async def test_keys_are_not_reclaimed_before_their_partitions_have_adopted_them(
         pair.a.core.state.review()
         await pair.run_to_end()
         assert pair.b.records() == expected
+
+
+async def test_an_empty_partition_does_not_adopt_the_keys_of_the_one_that_it_replaces(
+    autojump_clock: MockClock,
+) -> None:
+    async with running() as pair:
+        await pair.run_to_end()
+        groups, empty = pair.a.core.groups, replace(pair.maps.all[0].partitions[1], number=4)
+        partitions = {**pair.maps.newest.partitions, 4: empty}
+        del partitions[1]
+        pair.maps.change(partitions=partitions, next_partition=5)
+        await pair.run_until(lambda: 4 in groups and not groups[4].log.is_estimate)
+        assert groups[4].log.counts.keys == 0
+
+
+async def test_a_count_from_before_a_split_is_not_used(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count_error, is_counted, is_split = Snapshots.count_error, trio.Event(), trio.Event()
+
+    async def count_slowly(snapshots: Snapshots, log: GroupLog) -> KeyCounts:
+        correction = await count_error(snapshots, log)
+        is_counted.set()
+        await is_split.wait()
+        return correction
+
+    monkeypatch.setattr(Snapshots, "count_error", count_slowly)
+    async with running() as pair:
+        groups = pair.a.core.groups
+        pair.want("A")
+        await pair.run_until(is_counted.is_set)
+        pair.maps.split(1)
+        await pair.run_until(lambda: pair.maps.newest.partitions[4].voters)
+        is_split.set()
+        await pair.run_until(lambda: not any(group.log.is_estimate for group in groups.values()))
+        assert [groups[number].log.counts.keys for number in (1, 4)] == [100, 50]

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from cluster.identity import Endpoint, Generation
 from cluster.membership.events import IdentityConflict
 from cluster.options import ControlOptions
-from tests.cluster.control.calm_world import CalmWorld, formed, map_of
+from tests.cluster.control.calm_world import CALM, CalmWorld, formed, map_of
 from tests.sim.cluster_world import SimulatedMachine
 
 
@@ -70,3 +71,16 @@ def test_a_copy_of_the_only_voter_stops_while_the_other_member_is_down() -> None
     copy = start_copy(world, voter)
     assert not world.network.run_for(20.0, lambda: copy.map is not None)
     assert "has this node's id" in copy.stopped_for
+
+
+def test_a_copy_does_not_replace_an_original_that_is_cut_off_and_answers_late() -> None:
+    world = formed(is_stop_expected=True)
+    original, other, _ = world.machines
+    world.network.divide({original.port.number})
+    world.run_until(lambda: len(other.state.live_members()) == 2, within_s=60.0)
+    world.network.options = evolve(CALM, clogged_s=(4.0, 4.0))
+    world.network.clogged.add((len(world.machines), original.port.number))
+    copy = start_copy(world, original)
+    assert not world.network.run_for(20.0, lambda: copy.map is not None)
+    assert "has this node's id" in copy.stopped_for
+    assert map_of(other).members[original.node].start == original.process.start

@@ -160,6 +160,68 @@ def test_a_pause_of_the_process_does_not_use_up_its_timeouts() -> None:
     assert "older copy" in victim.stopped_for
 
 
+def test_an_older_copy_and_a_lagging_voter_wait_for_a_slow_voter() -> None:
+    """Only the slow one has the later start. An election without it would discard that entry."""
+    world = formed(is_stop_expected=True)
+    slow, victim, lagging = sorted(world.machines, key=lambda it: not it.state.log.is_leader)
+    world.world.crash(lagging, "kept")
+    world.run_until(lambda: len(slow.state.live_members()) == 2, within_s=60.0)
+    set_back(world, victim)
+    world.world.pause(slow, 4.5)
+    world.world.start(lagging)
+    assert not world.network.run_for(4.4, lambda: has_leader([victim, lagging]))
+    world.run(5.0)
+    assert "older copy" in victim.stopped_for
+
+
+def has_leader(machines: list[SimulatedMachine]) -> bool:
+    return any(machine.process and machine.state.log.is_leader for machine in machines)
+
+
+def test_an_older_copy_stops_although_the_members_fail_after_it_got_their_map() -> None:
+    world = formed(is_stop_expected=True)
+    victim = follower_of(world)
+    set_back(world, victim)
+    epoch = victim.state.map.epoch
+    while victim.state.map.epoch == epoch:
+        world.run(0.001)
+    for other in world.machines:
+        if other is not victim:
+            world.world.crash(other, "kept")
+    assert not world.network.run_for(20.0, lambda: victim.map is not None)
+    assert "older copy" in victim.stopped_for
+
+
+def test_an_accepted_copy_does_not_vote_while_it_is_a_voter() -> None:
+    """It may have voted in a later term already."""
+    world = formed(is_stop_expected=True)
+    leader, victim, other = sorted(world.machines, key=lambda it: not it.state.log.is_leader)
+    set_back(world, victim)
+    world.run_until(lambda: len(other.state.live_members()) == 2, within_s=60.0)
+    world.world.ask(leader, AcceptOldCopies((victim.node,)))
+    assert world.network.run_for(1.0, lambda: map_of(leader).members[victim.node].is_set_back)
+    world.network.divide({other.port.number})  # it misses the entry that removes the voter
+    world.world.start(victim)
+    world.run_until(lambda: victim.state.map.members[victim.node].is_set_back)
+    world.world.crash(leader, "kept")
+    world.network.heal()
+    assert not world.network.run_for(30.0, lambda: has_leader([victim, other]))
+    world.world.start(leader)
+    world.run_until(world.is_agreed, within_s=60.0)
+
+
+def test_a_restarted_voter_does_not_campaign_at_once_against_a_longer_log() -> None:
+    """The entries that it lacks may show that its directory is an older copy."""
+    world = formed()
+    leader, restarted, _ = sorted(world.machines, key=lambda it: not it.state.log.is_leader)
+    world.world.crash(restarted, "kept")
+    world.must(leader, SetSetting("missed", "yes"))
+    world.world.crash(leader, "kept")
+    world.run(30.0)
+    world.world.start(restarted)
+    assert not world.network.run_for(0.9, lambda: restarted.state.log.status.role != "follower")
+
+
 @pytest.mark.parametrize("count", [3, 5])
 @pytest.mark.parametrize("restarts_all", [False, True])
 def test_a_restart_does_not_wait_for_the_election_timeout(count: int, restarts_all: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import repeat
 
 import pytest
@@ -11,10 +12,14 @@ from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots, AddMember, 
 from cluster.metadata.loss import describe_loss
 from cluster.overview import Overview
 from cluster.placement.planning import make_cluster_plan
+from cluster.replication.messages import LaterTerm
 from cluster.replication.quorum_waits import WITH_REMOTE
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport
 from cluster.slots import SlotSet
+from storage.entry_format import EntryKind
+from storage.errors import WriteRefusedError
+from storage.group_log import GroupLog
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.disk import Disk
@@ -26,8 +31,8 @@ from tests.sim.replication.script import Script
 class Datacenters(Script):
     """A, B and C are at home. The first key is in the last slot, which a split takes away."""
 
-    def __init__(self, remote: str, make_disk: type[Disk] = Disk) -> None:
-        first = datacenter_map({"dc1": "ABC", "dc2": "EFG"}, ["ABC" + remote])
+    def __init__(self, remote: str, make_disk: type[Disk] = Disk, nodes: str = "EFG") -> None:
+        first = datacenter_map({"dc1": "ABC", "dc2": nodes}, ["ABC" + remote])
         super().__init__(maps=DatacenterMaps(first), power="many", make_disk=make_disk)
         self.write(b"1")
         assert self.is_healed()
@@ -39,7 +44,7 @@ class Datacenters(Script):
         for name in "ABC":
             self.drop_messages(name)
             self.stop(name)
-        self.names, self.checkers.ignored = "EFG", "ABC"
+        self.names, self.checkers.ignored = self.names.removeprefix("ABC"), "ABC"
         self.checkers.acknowledged.clear()
         self.checkers.leaders.clear()
         self.checkers.owners.clear()
@@ -70,6 +75,10 @@ class Datacenters(Script):
 
     def slots(self) -> dict[int, str]:
         return {number: str(p.slots) for number, p in self.maps.newest.partitions.items()}
+
+
+def refuse_write(*_: object) -> None:
+    raise WriteRefusedError("the append has failed")
 
 
 def test_a_remote_copy_neither_delays_nor_replaces_a_voter() -> None:
@@ -131,8 +140,9 @@ def test_a_copy_that_missed_a_split_continues_for_both_partitions() -> None:
 
 
 @pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+@pytest.mark.parametrize("has_failed_append", [False, True])
 def test_a_copy_that_missed_a_split_gives_up_the_slots_of_a_newer_copy(
-    make_disk: type[Disk],
+    make_disk: type[Disk], has_failed_append: bool
 ) -> None:
     script = Datacenters("E", make_disk)
     script.isolate("E")
@@ -144,6 +154,15 @@ def test_a_copy_that_missed_a_split_gives_up_the_slots_of_a_newer_copy(
     script.run_ticks(seconds=0.3)
     script.lose_home()
     assert script.run_ticks(until=script.run_duties)
+    store, append = script.stores["E"], script.stores["E"].append
+
+    def refuse_split(logs: Sequence[GroupLog], entries: Sequence[bytes]) -> None:
+        if has_failed_append and entries[0][4] == EntryKind.SPLIT:
+            store.append = append
+            refuse_write()
+        append(logs, entries)
+
+    store.append = refuse_split
     assert script.run_ticks(until=lambda: script.leads("E"))
     assert script.group("E").slots == SlotSet.parse("4-5")
     assert script.is_healed()
@@ -592,3 +611,104 @@ def test_the_last_voter_does_not_go_on_without_a_remote_copy_that_has_more() -> 
     assert not script.run_ticks(until=lambda: bool(script.leader()), seconds=1)
     script.start("E")
     assert script.run_ticks(until=lambda: script.values() == [{b"k": b"2"}])
+
+
+def keep_old_map(script: Script, names: str) -> None:
+    """Lets only the other nodes get new maps."""
+    script.work = lambda process: None if process.name in names else Script.work(script, process)
+
+
+def test_a_frozen_copy_does_not_follow_the_leader_of_an_unreported_switchover() -> None:
+    script = Datacenters("EFG")
+    script.maps.is_deaf = True
+    assert script.maps.apply(SetHome("dc2"))
+    assert script.run_ticks(until=lambda: script.leads("E"))
+    keep_old_map(script, "E")
+    script.lose_home()
+    assert script.run_ticks(until=lambda: all(script.group(n).target.is_frozen for n in "FG"))
+    last = script.group("F").log.last
+    assert not script.is_answered(script.send("E", "SET", b"k", b"2"))
+    assert script.group("F").log.last == last
+
+
+def test_the_last_voter_does_not_follow_lost_voters_that_are_still_running() -> None:
+    script = Datacenters("")
+    keep_old_map(script, "AB")
+    script.checkers.ignored = "AB"
+    script.isolate("C")
+    assert script.maps.apply(AcceptLoss(("A", "B"), script.maps.newest.epoch))
+    assert script.run_ticks(until=lambda: script.leads("C"))
+    assert script.is_answered(script.send("C", "SET", b"k", b"2"))
+    term = script.group("C").term
+    script.inject("CA", LaterTerm(1, term))
+    assert script.run_ticks("AB", until=lambda: script.group("A").log.last_term > term)
+    script.stalled.clear()
+    script.run_ticks(seconds=1)
+    script.stop("A")
+    script.stop("B")
+    assert script.is_healed(), script.find_difference()
+    assert script.values() == [{b"k": b"2"}]
+
+
+def test_only_the_chosen_copy_leads_after_a_failover_during_a_change_of_voters() -> None:
+    script = Datacenters("EFG")
+    assert script.maps.apply(SetHome("dc2"))
+    assert script.run_ticks(until=lambda: script.group("A").is_joint)
+    script.run_ticks("EFG", seconds=0.01)
+    script.lose_home()
+    assert script.run_ticks(until=script.run_duties)
+    (source,) = script.maps.newest.partitions[1].voters
+    keep_old_map(script, source)  # it still votes
+    assert not script.run_ticks(until=script.find_leaders, seconds=1)
+    keep_old_map(script, "")
+    assert script.is_healed()
+
+
+def lose_also(script: Datacenters, names: str) -> None:
+    for name in names:
+        script.stop(name)
+    script.checkers.ignored += names
+    assert script.maps.apply(AcceptLoss(tuple(names), script.maps.newest.epoch))
+
+
+def test_a_failover_continues_from_a_copy_that_the_map_no_longer_lists() -> None:
+    script = Datacenters("EG")
+    script.stores["E"].write_committed()
+    script.stop("E")
+    script.maps.move(1, "G")
+    assert script.run_ticks(until=lambda: script.run_duties() or not script.maps.newest.has_moves)
+    script.lose_home()
+    script.disks["E"].epoch = script.maps.newest.epoch
+    script.start("E")
+    script.run_ticks(seconds=0.5)
+    lose_also(script, "G")
+    assert script.run_ticks(until=script.run_duties)
+    assert script.is_healed()
+    assert script.values()[0] == {b"k": b"1"}
+
+
+def test_a_copy_gives_up_no_slots_that_a_second_failover_has_chosen_it_for(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """H has the log in which E gave up the upper slots. Only F still has their keys."""
+    script = Datacenters("EFH", nodes="EFGH")
+    for name in "EFH":
+        script.stop(name)
+    script.split()
+    script.maps.move(2, "G")
+    assert script.run_ticks(until=lambda: script.run_duties() or not script.maps.newest.has_moves)
+    script.lose_home()
+    for name in "EFH":
+        script.start(name)
+    assert script.run_ticks(until=script.run_duties)
+    script.stop("F")
+    assert script.run_ticks(until=lambda: script.group("H").slots == SlotSet.parse("4-5"))
+    lose_also(script, "EG")
+    script.start("F")
+    assert script.run_ticks(until=script.run_duties)
+    assert script.slots() == {1: "4-5", 3: "6-7"}
+    with monkeypatch.context() as patch:
+        patch.setattr(script.stores["F"], "create", refuse_write)
+        script.run_ticks(seconds=1)
+    assert script.is_healed(), script.find_difference()
+    assert script.values(3)[0] == {b"k": b"1"}

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId
 from cluster.metadata.values import Predecessor
 from cluster.replication import copies, installs
-from cluster.replication.messages import TakeOver, Vote, VoteRequest
+from cluster.replication.messages import Probe, Release, TakeOver, Vote, VoteRequest
+from storage.errors import WriteRefusedError
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
@@ -500,3 +501,129 @@ def test_a_copy_neither_follows_nor_campaigns_while_a_snapshot_replaces_it() -> 
     assert script.group("B").log.last == last
     process.jobs["copy", 1] = job
     assert script.is_healed()
+
+
+def test_a_copy_applies_nothing_while_its_records_are_repaired() -> None:
+    """The store would remove the new records together with the damaged ones."""
+    script = written()
+    process, log = script.processes["B"], script.group("B").log
+    script.damage("B", "")
+    assert script.run_ticks(until=lambda: script.counts["snapshots made"] > 0)
+    job, process.jobs["copy", 1] = process.jobs["copy", 1], repeat("")
+    write = script.send("A", "SET", b"k", b"2")
+    assert script.is_answered(write, "AC")
+    script.run_ticks("AC", seconds=0.05)
+    process.receive("A", 99, script.clock("B"))  # the entry and its commit
+    applied = log.applied
+    assert next(job) == "repairs"
+    script.run_ticks("B", seconds=0.01)
+    assert log.applied == applied < log.last
+    process.jobs["copy", 1] = job
+    assert script.is_healed()
+
+
+def test_a_snapshot_from_before_a_split_does_not_replace_a_copy_that_has_applied_it() -> None:
+    script = written(spare="D")
+    process = script.processes["C"]
+    script.damage("C", "")
+    assert script.run_ticks(until=lambda: script.counts["snapshots made"] > 0)
+    job, process.jobs["copy", 1] = process.jobs["copy", 1], repeat("")
+    script.maps.split(1)
+    script.maps.move(2, "ABD")
+    assert script.run_ticks(until=lambda: script.checkers.logs(2).keys() == set("ABD"))
+    script.cut("AC")
+    script.write(b"2")
+    script.trim("A", "")
+    script.drop_messages("A")
+    script.reset("A", "C")
+    script.stalled.clear()
+    assert script.run_ticks(until=lambda: not script.group("C").can_catch_up)
+    assert next(job) == "snapshots discarded"
+    del process.jobs["copy", 1]
+    assert script.is_healed()
+
+
+def test_a_late_drop_does_not_remove_the_copy_of_a_partition_that_has_moved_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def refuse(_: object) -> None:
+        raise WriteRefusedError("the append has failed")
+
+    script = written(spare="D")
+    with monkeypatch.context() as patch:
+        patch.setattr(script.stores["C"], "drop", refuse)
+        script.maps.move(1, "ABD")
+        assert script.run_ticks(until=lambda: not script.group("C").has_copy)
+        script.write(b"2")
+        script.maps.move(1, "ABC")
+        script.run_ticks(seconds=1)
+    script.run_ticks(seconds=1)
+    assert script.is_healed(), script.find_difference()
+    assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_a_deposed_leader_cannot_release_a_voter_that_the_map_does_not_know() -> None:
+    script = written(spare="D")
+    script.maps.report = lambda _: None
+    script.maps.move(1, "BCD")
+    assert script.run_ticks("BCD", until=lambda: script.leads("B") or script.leads("C"))
+    script.run_ticks("BCD", seconds=1)
+    assert script.group("D").replicas == tuple("BCD")
+    script.maps.move(1, "ABC")
+    script.stop("B")
+    script.stop("C")
+    script.run_ticks("D", seconds=0.5)
+    script.inject("AD", Release(1, script.group("A").term))  # A was paused, and still leads
+    script.run_ticks("D", seconds=0.5)
+    assert 1 in script.stores["D"].logs
+
+
+def test_an_entry_that_arrives_with_the_probe_of_the_next_leader_keeps_its_index() -> None:
+    """C needs a snapshot from B, so no log tail corrects the index of its next entry."""
+    script = written()
+    queues = {name: it.queues["C"] for name, (it, _) in script.processes["C"].connections.items()}
+    assert script.is_answered(script.send("A", "SET", b"k", b"2"), "AB")
+    late, last = [*queues["A"]], script.group("A").log.last
+    assert script.is_answered(script.send("A", "SET", b"k", b"3"), "AB")
+    script.hand_over("B", "")
+    assert script.run_ticks("AB", until=lambda: script.leads("B"))
+    script.trim("B", "")
+    queues["B"].clear()  # C misses the election
+    assert script.run_ticks("AB", until=lambda: bool(script.unread("BC", Probe)))
+    queues["A"].clear()
+    queues["A"].extend(late)
+    script.deliver("C", "AB")
+    assert (script.group("C").leader, script.group("C").next) == ("B", last + 1)
+
+
+def test_a_voter_that_was_restored_from_before_the_move_to_it_starts_no_empty_partition() -> None:
+    script = written("A", spare="B")
+    backup = script.back_up("B")
+    script.start("B")
+    script.maps.move(1, "B")
+    assert script.is_healed()
+    script.stop("B")
+    script.disks["B"], backup.epoch = backup, script.maps.newest.epoch
+    script.start("B")
+    assert not script.run_ticks(until=script.find_leaders, seconds=1)
+
+
+def test_a_restored_former_voter_does_not_report_itself_as_the_voter() -> None:
+    script = written("A", spare="B")
+    backup = script.back_up("A")
+    script.start("A")
+    script.maps.move(1, "B")
+    script.run_ticks(seconds=1)
+    script.write(b"2")
+    script.stop("A")
+    script.stop("B")
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.disks["A"], work, script.work = backup, script.work, lambda _: None
+    script.start("A")
+    assert script.run_ticks(until=lambda: script.leads("A"))
+    script.work = work
+    script.run_ticks(seconds=1)
+    assert script.maps.newest.partitions[1].voters == ("B",)
+    script.start("B")
+    assert script.is_healed(), script.find_difference()
+    assert script.values() == [{b"k": b"2"}]

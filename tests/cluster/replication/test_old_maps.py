@@ -347,6 +347,20 @@ def test_a_waiting_split_gets_voters_only_if_its_own_may_be_gone(
     assert bool(child.voters) == bool(child.configuration) == is_changed
 
 
+def test_a_voter_without_a_copy_does_not_start_a_split_off_partition_empty() -> None:
+    """A recovery may give voters to such a partition before it has a configuration."""
+    script = Script("A", spare="B")
+    script.write(b"1")
+    script.maps.report = lambda _: None
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: script.leads("A", 2))
+    script.stop("A")
+    child = script.maps.newest.partitions[2]
+    script.maps.change(replace(child, voters=("B", "A")))
+    script.run_ticks(seconds=0.5)
+    assert not script.stores["B"].logs
+
+
 def test_a_partition_that_continues_from_a_learner_is_named() -> None:
     first = datacenter_map({"dc1": "AB"}, ["A"])
     reports = {"B": CopiesReport(held=(CopyReport(first.partitions[1].slots, 1, 1, 5, 0),))}

@@ -21,6 +21,7 @@ from storage.engine import Engine
 from storage.filenames import CURRENT
 from storage.keys import is_system_key, metadata_key, user_key_of
 from storage.records import encode_string
+from storage.snapshots import PartitionSnapshot, Snapshots
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
@@ -695,3 +696,52 @@ async def test_a_copy_that_differs_gives_up_no_slots_until_it_is_saved(
     assert SlotSet(servers[3].engine.groups.logs[1].slots) == parent.slots
     assert maps.newest.partitions[1].voters == kept
     assert await servers.ask(3, f"CONSISTENCY ALL SET {MANY[0]} 2") == "OK"
+
+
+async def restore_beside_server_3(servers: JoinedServers, key: str) -> None:
+    """Sets servers 1 and 2 back to before a write. Server 3 keeps running, and hears nothing."""
+    backups = {number: servers.back_up(number) for number in (1, 2)}
+    assert await servers.ask(1, f"CONSISTENCY ALL SET {key} 1") == "OK"
+    await trio.sleep(1)
+    servers.isolate(3)
+    for number, backup in backups.items():
+        servers.kill(number)
+        servers.restore(number, backup)
+    for number in backups:
+        await servers.start(number)
+    await trio.sleep(10)
+    servers.heal()
+
+
+async def test_a_second_restore_gets_a_second_safety_copy(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    for key in (KEYS[1], LATER[0]):
+        await restore_beside_server_3(servers, key)
+        await servers.settle()
+        assert not keys_of(servers[3].engine)
+    saved = []
+    for copy in servers[3].files.subdirectories.values():
+        async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+            saved.append(keys_of(engine))
+    assert saved == [{KEYS[1]}, {LATER[0]}]
+
+
+async def test_a_copy_that_is_contradicted_during_a_download_is_saved(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receive = Snapshots.receive
+
+    async def contradict(snapshots: Snapshots, offered: PartitionSnapshot) -> PartitionSnapshot:
+        state.set_contradicted(state.copies[1], True)  # as by a repeated probe with more terms
+        return await receive(snapshots, offered)
+
+    await fill(servers)
+    monkeypatch.setattr(Snapshots, "receive", contradict)
+    state = servers[3].serving.replicas.core.state
+    state.copies[1].is_damaged = True
+    state.review()
+    await trio.sleep(10)
+    (copy,) = servers[3].files.subdirectories.values()
+    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+        assert keys_of(engine) == set(MANY)
