@@ -28,6 +28,8 @@ from storage.errors import StorageError
 from storage.filenames import CURRENT
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from cluster.metadata.values import ClusterMap
     from cluster.replication.group import Group
     from cluster.replication.link import Link
@@ -51,6 +53,8 @@ _CONTRADICTED: Final = (
 )
 #: Each attempt blocks the server, and every waiting partition would make its own.
 _RETRY_S: Final = 5.0
+#: (term, index, version) at which a log ends. Restored nodes can use a term and an index again.
+_End = tuple[int, int, int]
 
 
 def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Engine) -> None:
@@ -77,6 +81,7 @@ class _SafetyCopy:
     """A safety copy, with the logs and links that its node had when it was made."""
 
     files: FileSystem
+    ends: Mapping[int, _End]
     logs: frozenset[GroupLog]
     links: frozenset[Link]
 
@@ -87,9 +92,7 @@ class ContradictedCopies:
     def __init__(self, state: NodeState, engine: Engine) -> None:
         self._state = state
         self._engine = engine
-        #: By group: (term, index) at which its log ends in the newest safety copy.
-        self._saved: dict[int, tuple[int, int]] = {}
-        self._reported: dict[int, tuple[int, int]] = {}
+        self._reported: dict[int, _End] = {}
         self._newest: _SafetyCopy | None = None
         self._failure: tuple[str, str] | None = None
         self._retry_at = float("-inf")
@@ -116,16 +119,20 @@ class ContradictedCopies:
         if not (contradicted or different):
             return
         logs = held | {number: group.log for number, group in state.copies.items()}
-        ends = {number: (log.last_term, log.last) for number, log in logs.items()}
+        ends = {number: (log.last_term, log.last, log.version) for number, log in logs.items()}
         if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
             self._reported |= {number: ends[number] for number in new}
             logger.error(_CONTRADICTED, SlotSet.union(SlotSet(logs[n].slots) for n in new))
-        is_unsaved = any(self._saved.get(n) != ends[n] for n in contradicted)
-        if is_unsaved or self._has_unsaved_differences(different):
+        newest = self._newest
+        if (
+            newest is None
+            or any(newest.ends.get(n) != ends[n] for n in contradicted)
+            or self._has_unsaved_differences(newest, different)
+            or not newest.files.exists(CURRENT)
+        ):
             files = self._save_unless_failing()
-            self._saved = ends
             self._newest = _SafetyCopy(
-                files, frozenset(logs.values()), frozenset(state.links.values())
+                files, ends, frozenset(logs.values()), frozenset(state.links.values())
             )
         for group in different:
             state.set_different(group, False)
@@ -143,21 +150,16 @@ class ContradictedCopies:
             state.held_drops.clear()
             state.review()
 
-    def _has_unsaved_differences(self, different: list[Group]) -> bool:
+    def _has_unsaved_differences(self, newest: _SafetyCopy, different: list[Group]) -> bool:
         """Returns whether the newest safety copy may lack the writes of a copy that differs.
 
         Scheduled comparisons find the partitions of one restore over a whole week, and each safety
         copy can grow to the size of the store, so one is reused. It has all writes that a peer has
         lost unless that peer has connected since: a restore needs a restart.
         """
-        if not different:
-            return False
-        newest = self._newest
-        return (
-            newest is None
-            or not newest.logs.issuperset(group.log for group in different)
-            or not newest.links.issuperset(self._state.links.values())
-            or not newest.files.exists(CURRENT)
+        return bool(different) and not (
+            newest.logs.issuperset(group.log for group in different)
+            and newest.links.issuperset(self._state.links.values())
         )
 
     def _save_unless_failing(self) -> FileSystem:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Collection, Sequence
+from itertools import count
 from random import Random
 
 import pytest
@@ -15,6 +16,7 @@ from cluster.errors import ClusterStopped
 from cluster.metadata.commands import AcceptOldCopy
 from cluster.metadata.member_changes import accept_old_copy
 from cluster.metadata.values import ERA
+from cluster.replication.messages import JournalRecord
 from cluster.slots import SlotSet, slot_of
 from cluster.transfers import RECLAIM_AFTER_S
 from storage.engine import Engine
@@ -34,6 +36,7 @@ from tests.storage.test_engine import running, versions
 UNFLUSHED = f"{{{TAG}}}unflushed"
 STORED = {*MANY, UNFLUSHED}
 LATER = [f"{{{key}}}later" for key in KEYS.values()]
+Backups = dict[int, tuple[CrashableFileSystem, dict[int, JournalRecord], int]]
 
 
 def keys_of(engine: Engine) -> set[str]:
@@ -698,33 +701,71 @@ async def test_a_copy_that_differs_gives_up_no_slots_until_it_is_saved(
     assert await servers.ask(3, f"CONSISTENCY ALL SET {MANY[0]} 2") == "OK"
 
 
-async def restore_beside_server_3(servers: JoinedServers, key: str) -> None:
-    """Sets servers 1 and 2 back to before a write. Server 3 keeps running, and hears nothing."""
-    backups = {number: servers.back_up(number) for number in (1, 2)}
-    assert await servers.ask(1, f"CONSISTENCY ALL SET {key} 1") == "OK"
+async def back_up_beside_server_3(servers: JoinedServers) -> Backups:
+    """Returns the disks of servers 1 and 2. From now on, server 3 leads nothing."""
+    maps = Maps.starting_with(servers.map)
+    maps.move(3, map(node_id, (1, 2, 3)))
+    servers.set_map(maps.newest)
+    await servers.settle()
+    return {number: servers.back_up(number) for number in (1, 2)}
+
+
+async def restore_beside_server_3(servers: JoinedServers, backups: Backups) -> None:
+    """Restores servers 1 and 2. Server 3 keeps running, and then gets their snapshots."""
     await trio.sleep(1)
     servers.isolate(3)
-    for number, backup in backups.items():
+    for number, (files, records, boot) in backups.items():
         servers.kill(number)
-        servers.restore(number, backup)
+        servers.restore(number, (files.process_clone(), dict(records), boot))
     for number in backups:
         await servers.start(number)
     await trio.sleep(10)
     servers.heal()
+    await servers.settle()
 
 
-async def test_a_second_restore_gets_a_second_safety_copy(
-    servers: JoinedServers, autojump_clock: Clock
-) -> None:
-    for key in (KEYS[1], LATER[0]):
-        await restore_beside_server_3(servers, key)
-        await servers.settle()
-        assert not keys_of(servers[3].engine)
+async def saved_keys(servers: JoinedServers) -> list[set[str]]:
+    """Returns the keys of each complete safety copy of server 3."""
     saved = []
     for copy in servers[3].files.subdirectories.values():
-        async with running(copy.crash_clone(Random(0), "dropped")) as engine:
-            saved.append(keys_of(engine))
-    assert saved == [{KEYS[1]}, {LATER[0]}]
+        if copy.exists(CURRENT):
+            async with running(copy.crash_clone(Random(0), "dropped")) as engine:
+                saved.append(keys_of(engine))
+    return saved
+
+
+@pytest.mark.parametrize("has_restarted", [False, True], ids=["other term", "same term and index"])
+async def test_a_second_restore_gets_a_second_safety_copy(
+    has_restarted: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    backups = await back_up_beside_server_3(servers)
+    if has_restarted:
+        await restore_beside_server_3(servers, backups)
+    for key in (KEYS[1], LATER[0]):
+        assert await servers.ask(1, f"CONSISTENCY ALL SET {key} 1") == "OK"
+        await restore_beside_server_3(servers, backups)
+        assert not keys_of(servers[3].engine)
+    assert await saved_keys(servers) == [{KEYS[1]}, {LATER[0]}]
+
+
+async def test_a_safety_copy_that_was_removed_does_not_cover_a_later_restore(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    backups = []
+    for key in (KEYS[2], KEYS[1]):
+        backups.append(await back_up_beside_server_3(servers))
+        assert await servers.ask(1, f"CONSISTENCY ALL SET {key} 1") == "OK"
+    # The first attempt fails. So the safety copy has the whole log of partition 2.
+    attempts = count()
+    servers[3].files.on_call = FailWhile(
+        errno.ENOSPC, lambda operation, _: operation == "mkdir" and next(attempts) == 0
+    )
+    await restore_beside_server_3(servers, backups.pop())
+    (first,) = servers[3].files.subdirectories.values()
+    first.unlink(CURRENT)
+    await restore_beside_server_3(servers, backups.pop())
+    assert not keys_of(servers[3].engine)
+    assert await saved_keys(servers) == [{KEYS[2]}]
 
 
 async def test_a_copy_that_is_contradicted_during_a_download_is_saved(
@@ -742,6 +783,4 @@ async def test_a_copy_that_is_contradicted_during_a_download_is_saved(
     state.copies[1].is_damaged = True
     state.review()
     await trio.sleep(10)
-    (copy,) = servers[3].files.subdirectories.values()
-    async with running(copy.crash_clone(Random(0), "dropped")) as engine:
-        assert keys_of(engine) == set(MANY)
+    assert await saved_keys(servers) == [set(MANY)]
