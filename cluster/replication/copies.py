@@ -51,9 +51,9 @@ class Need:
 def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> None:
     """Removes dropped copies from the store, and creates the first copies of new partitions."""
     try:
-        _take_over_slots(state, layout)
+        kept = _take_over_slots(state, layout) | state.held_drops
         for number, save in list(state.dropping.items()):
-            if save <= state.saved_number and number not in state.held_drops:
+            if save <= state.saved_number and number not in kept:
                 _drop(state, state.store.logs[number])
         states = _first_states(state, layout, adopted)
         former = [log for log in state.store.logs.values() if log.cluster != layout.cluster]
@@ -85,15 +85,18 @@ def find_heirs(state: NodeState) -> list[MapPartition]:
     return [partition for partition in continued if partition.number not in state.store.logs]
 
 
-def _take_over_slots(state: NodeState, layout: Layout) -> None:
+def _take_over_slots(state: NodeState, layout: Layout) -> set[int]:
     """Turns copies that have missed a split into the partitions that a failover made of them.
 
     Such a copy's group continues from a longer log, which no longer has these slots. A copy whose
     group continues here applies its splits as a leader instead.
+
+    Returns:
+        The groups whose copies are still needed, because one of them waits for a safety copy.
     """
     heirs, store = find_heirs(state), state.store
     if not heirs:
-        return
+        return set()
     slots, continued = SlotSet.union(p.slots for p in heirs), {p.number for p in layout.continued}
     old = [
         log for n, log in store.logs.items() if n not in continued and slots & SlotSet(log.slots)
@@ -102,7 +105,7 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
         if log.group in state.copies and state.copies[log.group].needs_safety_copy:
             state.hold_drop(log.group)
     if any(log.group in state.held_drops for log in old):
-        return
+        return {log.group for log in old}
     slots &= SlotSet.union(SlotSet(log.slots) for log in old)
     damaged = SlotSet.union(group.slots for group in state.copies.values() if group.is_damaged)
     for log in old:
@@ -132,6 +135,7 @@ def _take_over_slots(state: NodeState, layout: Layout) -> None:
                 detach(state, state.copies[log.group])
         for group in state.attach_all():
             group.is_damaged = bool(group.slots & damaged)
+    return set()
 
 
 def _first_states(

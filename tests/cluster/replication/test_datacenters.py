@@ -712,3 +712,40 @@ def test_a_copy_gives_up_no_slots_that_a_second_failover_has_chosen_it_for(
         script.run_ticks(seconds=1)
     assert script.is_healed(), script.find_difference()
     assert script.values(3)[0] == {b"k": b"1"}
+
+
+def test_no_copy_is_dropped_while_a_failover_waits_for_the_safety_copy_of_another() -> None:
+    """C has missed all splits. A failover has chosen it for a part of each of its two copies."""
+    first = datacenter_map({"dc1": "ABCD", "dc2": "E"}, ["ABC", "ABC"])
+    script = Script(maps=DatacenterMaps(first), power="many")
+    maps = script.maps
+
+    def run_duties() -> bool:
+        return maps.do_duties(reports_of(script.processes))
+
+    script.write(b"1")
+    assert script.is_healed()
+    script.stores["C"].write_committed()
+    script.stop("C")
+    for parent in (1, 1, 2):
+        maps.split(parent)
+        assert script.run_ticks(until=lambda: not maps.newest.splitting())
+    for number, names in (1, "ABD"), (2, "ABD"), (4, "ABD"), (5, "ABD"), (1, "E"), (2, "E"):
+        maps.move(number, names)
+        assert script.run_ticks(until=lambda: run_duties() or not maps.newest.has_moves)
+    assert script.run_ticks(until=lambda: len(script.stores["E"].logs) == 2)
+    for name in "ABD":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.names, script.checkers.ignored = "CE", "ABD"
+    assert maps.apply(AcceptLoss(tuple("ABD"), maps.newest.epoch))
+    script.disks["C"].epoch = maps.newest.epoch
+    script.start("C")
+    script.group("C", 2).is_contradicted = True
+    assert script.run_ticks(until=run_duties)
+    keep_old_map(script, "C")  # without background work, the safety copy is not made
+    script.processes["C"].core.place(maps.newest, script.now)
+    script.run_ticks(seconds=1)
+    keep_old_map(script, "")
+    assert script.is_healed(), script.find_difference()
+    assert script.read(7, b"k") == b"1"
