@@ -52,7 +52,11 @@ async def test_a_request_for_a_partition_does_not_run_in_one_that_was_split_off(
 
 
 async def begin_slow_install(
-    servers: JoinedServers, monkeypatch: pytest.MonkeyPatch, *, is_replaced: bool
+    autojump_clock: Clock,
+    servers: JoinedServers,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    is_replaced: bool,
 ) -> trio.Event:
     """Lets server 3 install a snapshot of partition 1, which ends when the event is set."""
     install, has_begun, may_end = Snapshots.install, trio.Event(), trio.Event()
@@ -84,7 +88,7 @@ async def test_a_copy_answers_no_reads_while_it_is_replaced(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with joined(replication_backlog_mb=0) as servers:
-        may_end = await begin_slow_install(servers, monkeypatch, is_replaced=True)
+        may_end = await begin_slow_install(autojump_clock, servers, monkeypatch, is_replaced=True)
         servers.kill(1)
         servers.kill(2)
         await trio.sleep(3)
@@ -99,7 +103,7 @@ async def test_a_node_that_loses_its_map_during_an_installation_uses_the_new_cop
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with joined(replication_backlog_mb=0) as servers:
-        may_end = await begin_slow_install(servers, monkeypatch, is_replaced=False)
+        may_end = await begin_slow_install(autojump_clock, servers, monkeypatch, is_replaced=False)
         servers[3].cluster.set_map(None)
         servers[3].cluster.set_map(servers.map)
         await trio.sleep(1)

@@ -710,7 +710,9 @@ async def back_up_beside_server_3(servers: JoinedServers) -> Backups:
     return {number: servers.back_up(number) for number in (1, 2)}
 
 
-async def restore_beside_server_3(servers: JoinedServers, backups: Backups) -> None:
+async def restore_beside_server_3(
+    autojump_clock: Clock, servers: JoinedServers, backups: Backups
+) -> None:
     """Restores servers 1 and 2. Server 3 keeps running, and then gets their snapshots."""
     await trio.sleep(1)
     servers.isolate(3)
@@ -740,10 +742,10 @@ async def test_a_second_restore_gets_a_second_safety_copy(
 ) -> None:
     backups = await back_up_beside_server_3(servers)
     if has_restarted:
-        await restore_beside_server_3(servers, backups)
+        await restore_beside_server_3(autojump_clock, servers, backups)
     for key in (KEYS[1], LATER[0]):
         assert await servers.ask(1, f"CONSISTENCY ALL SET {key} 1") == "OK"
-        await restore_beside_server_3(servers, backups)
+        await restore_beside_server_3(autojump_clock, servers, backups)
         assert not keys_of(servers[3].engine)
     assert await saved_keys(servers) == [{KEYS[1]}, {LATER[0]}]
 
@@ -760,10 +762,10 @@ async def test_a_safety_copy_that_was_removed_does_not_cover_a_later_restore(
     servers[3].files.on_call = FailWhile(
         errno.ENOSPC, lambda operation, _: operation == "mkdir" and next(attempts) == 0
     )
-    await restore_beside_server_3(servers, backups.pop())
+    await restore_beside_server_3(autojump_clock, servers, backups.pop())
     (first,) = servers[3].files.subdirectories.values()
     first.unlink(CURRENT)
-    await restore_beside_server_3(servers, backups.pop())
+    await restore_beside_server_3(autojump_clock, servers, backups.pop())
     assert not keys_of(servers[3].engine)
     assert await saved_keys(servers) == [{KEYS[2]}]
 
