@@ -207,8 +207,8 @@ class MetadataLog:
         """Becomes one of the first voters. Does nothing if this node ever was in that group."""
         cluster = initial.identifier
         source = self._follower.newest or self.group
-        if source is not None and source.cluster != cluster:
-            self.abort(now)
+        if source is None or source.cluster != cluster:
+            self.abort(now)  # this also cancels a request for the map of another cluster
         if self.group or cluster in self._past_votes or self._node not in initial.voters:
             return
         durable = initial_group(cluster, initial.voters, initial_map(initial))

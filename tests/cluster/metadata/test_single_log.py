@@ -264,3 +264,15 @@ def test_a_learner_fetches_a_map_only_if_its_leader_is_silent(
     node.receive(RaftMessage(CLUSTER, BEAT))
     node.now += silence_s
     assert bool(node.see(N3, 7)) == fetches
+
+
+def test_a_map_that_was_requested_before_the_log_of_another_cluster_started_is_ignored() -> None:
+    node = Node()
+    request = node.see(N2, 4, OTHER)[N2]
+    node.log.start(initial_of(3, 3), 0.0)
+    node.receive(MapReply(OTHER, None, replace(LATER, cluster=OTHER), token=request.token))
+    node.sync()
+    message = append(1, encode(Proposal(1, SetSetting("name", "value"))))
+    node.receive(replace(message, message=replace(message.message, commit=2)))
+    node.sync()
+    assert node.log.map.cluster == Node(node.journal).log.map.cluster == CLUSTER
