@@ -100,6 +100,8 @@ class RaftGroup:
         log = RaftLog(stable, hard_state.commit, max(applied, snapshot.index))
         state = GroupState(node, options, random, log, history, now)
         state.term, state.vote, state.saved = hard_state.term, hard_state.vote, hard_state
+        if log.last_term > state.term:  # a crash between saving entries and their term
+            state.become_follower(log.last_term, None)
         state.restart_election_timer()
         self._state = state
         self._number = 0

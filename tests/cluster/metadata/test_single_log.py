@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cluster.encoding import encode
 from cluster.events import Answered, Outbox, SendMessage
 from cluster.identity import ClusterId, NodeId
-from cluster.journal.records import Record
+from cluster.journal.records import Record, RecordKind
 from cluster.membership.events import EpochSeen
 from cluster.metadata.commands import Proposal, SetSetting, SetWeight
 from cluster.metadata.deltas import Delta
@@ -276,3 +276,19 @@ def test_a_map_that_was_requested_before_the_log_of_another_cluster_started_is_i
     node.receive(replace(message, message=replace(message.message, commit=2)))
     node.sync()
     assert node.log.map.cluster == Node(node.journal).log.map.cluster == CLUSTER
+
+
+@pytest.mark.parametrize(
+    "message",
+    [append(1, encode(Proposal(1, SetSetting("a", "b")))), RaftMessage(CLUSTER, SNAPSHOT, LATER)],
+    ids=["entries", "snapshot"],
+)
+def test_a_voter_can_be_elected_after_a_crash_before_the_record_of_its_term(
+    message: RaftMessage,
+) -> None:
+    node = Node(voters=3)
+    node.receive(message)
+    node.sync()
+    assert node.journal.pop().kind is RecordKind.RAFT_HARD_STATE
+    request = Node(node.journal).wait(3.0)[N3].message
+    assert request.term > request.last_term, "other voters would drop the request"
