@@ -201,7 +201,8 @@ class RecordFold:
             if group is not None:
                 state = group.hard_state
                 self._remember(group.cluster, HardState(state.term, state.vote))
-            self._group = group = DurableGroup(cluster)
+            vote = self._past.get(cluster, HardState())
+            self._group = group = DurableGroup(cluster, hard_state=vote)
             self._log = StableLog(Snapshot())
         return group
 

@@ -18,9 +18,9 @@ from cluster.metadata.deltas import Delta
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import LogMessage, MetadataLog
 from cluster.metadata.options import MetadataOptions
-from cluster.metadata.records import map_record, recover
+from cluster.metadata.records import dropped_record, map_record, recover
 from cluster.metadata.values import ClusterMap
-from cluster.raft import Configuration, Entry, Snapshot
+from cluster.raft import Configuration, Entry, HardState, Snapshot
 from cluster.raft.messages import AppendRequest, Heartbeat, SnapshotRequest, VoteRequest
 from cluster.transport.messages import (
     MapReply,
@@ -292,3 +292,16 @@ def test_a_voter_can_be_elected_after_a_crash_before_the_record_of_its_term(
     assert node.journal.pop().kind is RecordKind.RAFT_HARD_STATE
     request = Node(node.journal).wait(3.0)[N3].message
     assert request.term > request.last_term, "other voters would drop the request"
+
+
+def test_a_former_voter_keeps_its_vote_if_it_crashes_while_it_becomes_a_learner() -> None:
+    journal = [dropped_record(CLUSTER, HardState(4, N2)), map_record(FIRST)]
+    node = Node(journal)
+    older = replace(SNAPSHOT.snapshot, term=3)
+    node.receive(RaftMessage(CLUSTER, replace(SNAPSHOT, term=4, snapshot=older), LATER))
+    node.sync()
+    rival = VoteRequest(source=N3, target=N1, term=4, last_index=9, last_term=3)
+    for length in range(len(journal) + 1, len(node.journal) + 1):
+        restarted = Node(node.journal[:length])
+        sent = restarted.receive(RaftMessage(CLUSTER, rival), N3) | restarted.sync()
+        assert not sent[N3].message.is_granted
