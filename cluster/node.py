@@ -33,6 +33,7 @@ from cluster.control_state import ControlState
 from cluster.data_plane import DATA_MESSAGES, DataHandler, DataPort, PeerLink
 from cluster.errors import ClusterStopped
 from cluster.identity import Endpoint, NodeId, is_wildcard
+from cluster.journal.identity_file import Identity
 from cluster.journal.journal import DIRECTORY_NAME
 from cluster.journal.reserve import with_reserve
 from cluster.journal.state_directory import OpenedState, cluster_files, open_state, renew_state
@@ -454,14 +455,10 @@ class ClusterNode:
                 saves.is_failing = True
 
     async def _restart_plane(self, restart: events.Restart) -> None:
+        state = self._plane.state
+        former = Identity(state.own_id, state.generation) if restart.is_same_node else None
         opened = await self._journal.replace(
-            partial(
-                renew_state,
-                self._files,
-                restart.records,
-                SystemRandom(),
-                is_same_node=restart.is_same_node,
-            )
+            partial(renew_state, self._files, restart.records, SystemRandom(), former=former)
         )
         node, generation = opened.identity.node, opened.identity.generation
         identity = evolve(self.peers.identity, node=node, generation=generation, cluster=None)

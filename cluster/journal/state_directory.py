@@ -81,13 +81,13 @@ def check_state(files: FileSystem) -> Identity | None:
 
 
 def renew_state(
-    files: FileSystem, records: Sequence[Record], rng: Random, *, is_same_node: bool = False
+    files: FileSystem, records: Sequence[Record], rng: Random, *, former: Identity | None = None
 ) -> OpenedState:
-    """Replaces the journal by `records`, under a new id unless `is_same_node`; blocks.
+    """Replaces the journal by `records`, under a new id unless `former` is given; blocks.
 
     After an OSError a crash may leave either state, so the node must retry and send nothing.
+    `former` is the identity in use. The file may have another one, from a failed attempt.
     """
-    former = read_identity(files) if is_same_node else None
     identity = new_identity(rng) if former is None else next_generation(former, rng)
     if former is not None:
         records = (*records, _started(former))

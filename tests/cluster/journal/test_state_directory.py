@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import errno
+import itertools
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from cluster.journal.identity_file import read_identity
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.state_directory import (
     OpenedState,
@@ -17,7 +19,7 @@ from cluster.journal.state_directory import (
 )
 from storage.errors import CorruptionError
 from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedCrash
-from tests.harness.failing_files import crash_at
+from tests.harness.failing_files import FailWhile, crash_at
 
 VOTE = Record(RecordKind.RAFT_HARD_STATE, b"term 1")
 AWAY = Record(RecordKind.DETACHED, b"")
@@ -56,7 +58,7 @@ def test_each_start_is_remembered_by_the_next_ones() -> None:
     nonces = [open_state(files, Random(seed)).identity.generation.nonce for seed in range(3)]
     state = open_state(files, Random(3))
     assert starts(state) == nonces
-    renewed = renew_state(files, state.records, Random(4), is_same_node=True)
+    renewed = renew_state(files, state.records, Random(4), former=state.identity)
     assert starts(renewed) == [*nonces, state.identity.generation.nonce]
     assert starts(renew_state(files, [], Random(5))) == []
 
@@ -115,6 +117,21 @@ def test_a_renewal_that_failed_is_tried_again(operation: str, count: int) -> Non
     fresh = renew_state(files, [AWAY], Random(3))
     found = open_state(files.crash_clone(Random(1), "dropped"), Random(4))
     assert found.identity.node == fresh.identity.node and told(found) == (AWAY,)
+
+
+def test_a_repeated_renewal_remembers_the_start_that_was_in_use() -> None:
+    files = CrashableFileSystem()
+    used = open_state(files, Random(1)).identity
+
+    def has_new_identity(operation: str, name: str) -> bool:
+        return operation == "sync_dir" and next(calls) == 2
+
+    calls = itertools.count(1)
+    files.on_call = FailWhile(errno.EIO, has_new_identity)
+    with pytest.raises(OSError, match="Input/output"):
+        renew_state(files, [], Random(2), former=used)
+    assert read_identity(files) != used
+    assert starts(renew_state(files, [], Random(3), former=used)) == [used.generation.nonce]
 
 
 def test_crash_at_every_call_of_two_starts_and_a_renewal() -> None:
