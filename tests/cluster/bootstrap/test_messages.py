@@ -212,3 +212,10 @@ def test_the_first_voters_are_spread_over_failure_domains(domain: str) -> None:
         for number, name in enumerate("aabc", 1)
     )
     assert choose_voters(first, others) == tuple(map(node_id, (1, 3, 4)))
+
+
+def test_a_compacted_journal_keeps_a_prepared_or_committed_proposal() -> None:
+    node = Node(2, 1, 3)
+    for message, stage in ((PREPARE, Stage.PREPARED), (COMMIT, Stage.COMMITTED)):
+        node.receive(1, message)
+        assert BootstrapProcess(2, node.core.durable.records()).core.stage is stage

@@ -22,6 +22,7 @@ from cluster.metadata.commands import (
 from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
+from cluster.replication.messages import JournalRecord
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT
 from cluster.transport.messages import MapReply, decode_message
@@ -712,3 +713,19 @@ def test_the_log_can_be_recovered_after_most_voters_were_reset() -> None:
     assert set(map_of(kept).removed) == set(nodes)
     assert "A new cluster continues" in accept(world, kept, nodes)
     world.must(kept, SetSetting("color", "blue"))
+
+
+def test_votes_in_partitions_survive_a_compaction_and_a_recovery() -> None:
+    world = formed(3)
+    asked, vote = world.machines[2], JournalRecord(1, 5, None, "boot")
+    saves = asked.state.outbox.saves
+    saves.add((asked.state.groups.add([vote]),))
+    saves.is_failing = True  # the next input compacts the journal
+    world.must(asked, r.ForceSync())
+    saves.is_failing = False
+    world.run(1.0)
+    world.world.crash(asked, "dropped")
+    world.world.start(asked)
+    world.run(5.0)
+    accept(world, asked, lose(world, world.machines[:2]))
+    assert asked.state.groups.by_group == {1: vote}

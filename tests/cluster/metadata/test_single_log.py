@@ -305,3 +305,25 @@ def test_a_former_voter_keeps_its_vote_if_it_crashes_while_it_becomes_a_learner(
         restarted = Node(node.journal[:length])
         sent = restarted.receive(RaftMessage(CLUSTER, rival), N3) | restarted.sync()
         assert not sent[N3].message.is_granted
+
+
+def test_saving_the_commit_index_and_compacting_keep_the_vote() -> None:
+    node = Node(voters=1)
+    node.propose(1)
+    node.sync()
+    assert recover(node.journal).group.hard_state.vote == N1
+    node.log.abort(0.0)
+    assert dict(recover(node.log.records()).past_votes)[CLUSTER].vote == N1
+
+
+def test_a_voter_without_a_map_neither_keeps_nor_fetches_that_of_another_cluster() -> None:
+    node = Node([map_record(replace(LATER, cluster=OTHER))], voters=3)
+    assert node.log.cluster == CLUSTER
+    assert node.see(N2, 9, OTHER) == {}
+
+
+def test_a_leader_ignores_proposals_for_another_cluster() -> None:
+    node = Node(voters=1)
+    node.receive(ProposalRequest(OTHER, Proposal(1, SetSetting("name", "value"))))
+    node.sync()
+    assert node.log.map == FIRST

@@ -71,3 +71,12 @@ def test_a_follower_refuses_proposals_and_names_the_leader() -> None:
     member.tell(member.heartbeat(1), Propose(2, b"x"))
     [refusal] = member.readies[-1].refused
     assert (refusal.reason, refusal.leader) == (Refusal.NOT_LEADER, "2")
+
+
+def test_an_outdated_message_does_not_acknowledge_uncommitted_entries() -> None:
+    member = LoneMember(terms=(1, 1, 1))
+    member.tell(member.heartbeat(2, commit=2))
+    snapshot = Snapshot(1, 1, member.group.configuration)
+    old = SnapshotRequest(source="2", target="1", term=2, snapshot=snapshot)
+    for message in (old, member.append(2, (0, 0), (1,))):
+        assert last(member.tell(message), AppendReply).index == 2

@@ -122,3 +122,12 @@ def test_answers_of_strangers_and_reports_without_cause_are_ignored() -> None:
     member.tell(member.accept("9", 1), member.beat_back("9"), Unreachable("9"))
     member.tell(SnapshotReported("9", True), SnapshotReported("2", True))
     assert member.group.role is Role.LEADER
+
+
+def test_a_save_does_not_count_for_later_entries() -> None:
+    member = leader()
+    member.is_disk_held = True
+    member.tell(Propose(1, b"x"), Propose(2, b"y"), ChangeMembership(token=3, learners=("4",)))
+    member.save(member.held.pop(0))
+    member.tell(member.accept("2", 4))
+    assert member.group.status().commit == 2

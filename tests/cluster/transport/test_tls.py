@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import ssl
 from pathlib import Path
 
 import pytest
@@ -105,3 +106,12 @@ def test_links_with_and_without_tls_do_not_mix(authority: Authority, strangers: 
     assert second.peers.statistics().refused["tls"] >= 2
     assert plain.peers.statistics().refused["magic"] >= 1
     assert first.links[0].is_up
+
+
+def test_a_client_without_a_certificate_is_refused(authority: Authority) -> None:
+    context = ssl.create_default_context(cafile=authority.certificate)
+    context.check_hostname = False
+    client = TlsSession(context)
+    server = authority.issue("strict").start(is_outgoing=False)
+    shake(client, server)
+    assert server.failure and not server.is_established
