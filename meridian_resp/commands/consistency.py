@@ -56,7 +56,7 @@ def refusal_of_level(context: Context, level: str) -> str | None:
 
 
 @command(
-    "CONSISTENCY", arity=-1, flags=Flag.LOADING | Flag.STALE | Flag.FAST,
+    "CONSISTENCY", arity=-1, flags=Flag.NOSCRIPT | Flag.LOADING | Flag.STALE | Flag.FAST,
     group=Group.CONNECTION, since="0.1.0",
     summary="Returns or sets the connection's consistency level, or runs one command at a given"
     " level.",
@@ -74,9 +74,10 @@ def refusal_of_level(context: Context, level: str) -> str | None:
     ],
 )  # fmt: skip
 def consistency(context: Context, arguments: list[bytes]) -> Reply:
-    """CONSISTENCY [GET | [SET] level]; `CONSISTENCY level command ...` never comes here."""
+    """CONSISTENCY [GET | [SET] level]; dispatch removes one prefix `CONSISTENCY level`."""
     form = arguments[1].upper() if len(arguments) > 1 else b"GET"
-    if len(arguments) > 3 and form in (b"GET", b"SET"):
+    is_nested = len(arguments) > 2 and parse_level(form) is not None
+    if is_nested or (len(arguments) > 3 and form in (b"GET", b"SET")):
         raise CommandError(wrong_arguments("consistency"))
     if form == b"GET" and len(arguments) < 3:
         return text(context.session.consistency or context.settings.consistency_default.value)

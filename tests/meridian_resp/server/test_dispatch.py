@@ -412,6 +412,14 @@ def test_the_level_of_a_connection_holds_until_changed() -> None:
     assert server.ask(client, "GET a") == b"$-1\r\n"
 
 
+def test_a_command_behind_a_level_is_never_dropped_silently() -> None:
+    server, client = server_and_client()
+    assert server.ask(client, "CONSISTENCY ALL CONSISTENCY ONE SET a 1").startswith(b"-ERR wrong")
+    for words in ("'ONE','SET','a',1", "'ONE'"):
+        reply = server.ask(client, f"EVAL return(redis.call('CONSISTENCY',{words})) 0")
+        assert b"not allowed from script" in reply
+
+
 def test_the_default_level_can_be_linearizable() -> None:
     server, client = server_and_client(consistency_default=ConsistencyLevel.LINEARIZABLE)
     for words in ("SET a 1", "GET a", "KEYS *"):
