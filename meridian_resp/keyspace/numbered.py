@@ -140,6 +140,7 @@ class NumberedDatabases:
         self.batch = WriteBatch()
         self.databases = [Database(state, one, one, self.batch) for one in range(count)]
         self.ceiling = 0
+        self.undone_ticks = 0
         #: None unless the data is a copy of a primary, and can continue with its stream.
         self.position: Position | None = None
         #: Whether a tick that does not set the position may have writes of clients.
@@ -290,6 +291,7 @@ class NumberedDatabases:
 
     def undo_tick(self) -> None:
         """Undoes everything since the last commit. None of it is in storage."""
+        self.undone_ticks += 1
         by_id = {database.keyspace_id: database for database in self.databases}
         changed: dict[tuple[int, bytes], None] = {}
         for storage_key, _ in self.batch.entries:

@@ -133,6 +133,7 @@ class _Migration:
         #: The first error of the target or the connection.
         self._failure = ""
         self._received = b""
+        self._undone_ticks = context.keyspace.numbered.undone_ticks
 
     def _parse_option(self, name: bytes, at: int) -> None:
         arguments, count = self._arguments, CREDENTIALS.get(name, 0)
@@ -167,6 +168,9 @@ class _Migration:
 
     async def send(self) -> None:
         """Sends the keys, and records which ones the target has acknowledged."""
+        if self._context.keyspace.numbered.undone_ticks != self._undone_ticks:
+            self._failure = "TRYAGAIN No key was sent, because the last writes were undone"
+            return
         host, port = self._arguments[1], parse_int64(self._arguments[2]) or 0
         try:
             if not 0 < port < 1 << 16 or 0 in host:

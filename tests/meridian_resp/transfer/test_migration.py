@@ -1,0 +1,34 @@
+"""MIGRATE on a single server: undone ticks, fsyncs, and events while the target is silent."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness.simulated_server import LiveClient, serving
+from tests.meridian_resp.routing.test_migrate import Target
+
+MIGRATE = "MIGRATE elsewhere 6379 k 0 60000"
+OK = b"+OK\r\n"
+
+
+@pytest.fixture
+def target(monkeypatch: pytest.MonkeyPatch, autojump_clock: Clock) -> Target:
+    fake = Target()
+    monkeypatch.setattr(trio, "open_tcp_stream", fake.connect)
+    return fake
+
+
+@pytest.mark.parametrize("option", ["", " COPY"])
+async def test_a_value_that_was_undone_is_not_sent(target: Target, option: str) -> None:
+    await target.resume()
+    async with serving(tick_time_max_us=1_000_000) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET k stored")
+        server.node.keyspace.abandon_tick("ERR undone")
+        replies = await client.ask("SET k undone", MIGRATE + option)
+        assert not target.streams
+        assert replies.startswith(b"-ERR undone\r\n-TRYAGAIN")
+        assert await client.ask(MIGRATE + option) == OK
+        assert b"stored" in await target.last_requests()
