@@ -372,8 +372,11 @@ class Dispatcher:
         self._conditions.change_state(session)
         if isinstance(outcome, WaitForKeys):
             session.is_blocked = True
-        else:
-            self._long_commands.start(session, outcome)
+            return
+        needs_sync = self._router is None and session in self.must_sync
+        if needs_sync and isinstance(outcome, Later) and outcome.conclude:  # it writes at its end
+            outcome.before_reply = partial(self.must_sync.add, session)
+        self._long_commands.start(session, outcome)
 
     def write_refusal(
         self, session: Session, spec: CommandSpec, arguments: list[bytes]

@@ -6,6 +6,7 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from meridian_resp.config.choices import AppendFsync
 from tests.harness.simulated_server import LiveClient, serving
 from tests.meridian_resp.routing.test_migrate import Target
 
@@ -32,3 +33,12 @@ async def test_a_value_that_was_undone_is_not_sent(target: Target, option: str) 
         assert replies.startswith(b"-ERR undone\r\n-TRYAGAIN")
         assert await client.ask(MIGRATE + option) == OK
         assert b"stored" in await target.last_requests()
+
+
+async def test_a_linearizable_deletion_is_fsynced_before_the_reply(target: Target) -> None:
+    async with serving(appendfsync=AppendFsync.NO) as server:
+        client = LiveClient(server.io.connect())
+        assert await client.ask("SET k v", f"CONSISTENCY LINEARIZABLE {MIGRATE}") == OK
+        await target.resume()
+        assert await client.take() == OK
+        assert server.engine.synced_offset == server.engine.appended_offset
