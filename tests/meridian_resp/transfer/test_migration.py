@@ -42,3 +42,31 @@ async def test_a_linearizable_deletion_is_fsynced_before_the_reply(target: Targe
         await target.resume()
         assert await client.take() == OK
         assert server.engine.synced_offset == server.engine.appended_offset
+
+
+async def test_a_key_stays_if_writes_are_paused_meanwhile(target: Target) -> None:
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await client.ask("SET k v", MIGRATE)
+        await other.ask("CLIENT PAUSE 1000 WRITE")
+        await target.resume()
+        assert (await client.take()).startswith(b"-TRYAGAIN")
+        assert await other.ask("EXISTS k") == b":1\r\n"
+
+
+async def test_a_key_stays_unless_the_target_answers_ok(target: Target) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET k v", MIGRATE)
+        await target.streams[0].send_all(b"+QUEUED\r\n")
+        assert (await client.take()).startswith(b"-IOERR")
+        assert await client.ask("EXISTS k") == b":1\r\n"
+
+
+async def test_a_deletion_meanwhile_is_reported(target: Target) -> None:
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await client.ask("SET k v", MIGRATE)
+        await other.ask("DEL k")
+        await target.resume()
+        assert (await client.take()).startswith(b"-TRYAGAIN")
