@@ -190,3 +190,21 @@ def test_entries_of_the_log_have_an_id_and_two_times() -> None:
     server.ask(admin, "ACL LOG RESET")
     server.ask(client, "GET a")
     assert newest() == [fields(2, last_ms)]
+
+
+@pytest.mark.parametrize("keys", ["~*", "~a ~b"])
+def test_a_rule_for_a_first_argument_holds_on_the_plain_path(keys: str) -> None:
+    server = SimulatedServer().open()
+    client = log_in(server, f"+get|a {keys}")
+    assert server.ask(client, "GET a", "GET b").startswith(b"$-1\r\n-NOPERM")
+
+
+def test_writing_all_keys_does_not_allow_patterns_in_sort() -> None:
+    server = SimulatedServer().open()
+    assert b"denied" in server.ask(log_in(server, "+sort_ro %W~* %R~a"), "SORT_RO a GET *")
+
+
+def test_a_default_user_that_is_off_admits_no_new_client() -> None:
+    server = SimulatedServer().open()
+    assert server.ask(server.connect(), "ACL SETUSER default off") == OK
+    assert server.ask(server.connect(), "GET a").startswith(b"-NOAUTH")
