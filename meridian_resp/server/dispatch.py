@@ -72,6 +72,8 @@ _COMMANDS_PER_KEEPALIVE: Final = 8
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
 #: Commands that MULTI does not queue.
 _NOT_QUEUED: Final = frozenset({"exec", "discard", "multi", "watch", "quit", "reset"})
+#: Commands that change the level of the connection. The level of a prefix does not apply to them.
+_SETTING_LEVEL: Final = frozenset({"consistency", "reset"})
 _NO_TABLE: Final[dict[bytes, Runnable]] = {}
 _NOT_MONITORED: Final = Flag.SKIP_MONITOR | Flag.ADMIN
 #: First words of an HTTP request. A web page can make a browser send an HTTP request with commands
@@ -480,6 +482,8 @@ class Dispatcher:
         """Executes one command with its own consistency level."""
         if refusal := refusal_of_level(self._context, level):
             return self._refuse(session, runnable, refusal)
+        if runnable.name in _SETTING_LEVEL:
+            return self.call(session, runnable, arguments)
         usual = session.consistency
         session.consistency = level
         try:

@@ -420,6 +420,17 @@ def test_a_command_behind_a_level_is_never_dropped_silently() -> None:
         assert b"not allowed from script" in reply
 
 
+@pytest.mark.parametrize(
+    ("words", "level"),
+    [("CONSISTENCY ALL", b"ALL"), ("CONSISTENCY SET ALL", b"ALL"), ("RESET", b"QUORUM")],
+)
+def test_a_prefix_does_not_undo_a_change_of_the_level(words: str, level: bytes) -> None:
+    server, client = server_and_client()
+    server.ask(client, "CONSISTENCY ONE")
+    assert server.ask(client, f"CONSISTENCY ONE {words}").startswith(b"+")
+    assert level in server.ask(client, "CONSISTENCY")
+
+
 def test_the_default_level_can_be_linearizable() -> None:
     server, client = server_and_client(consistency_default=ConsistencyLevel.LINEARIZABLE)
     for words in ("SET a 1", "GET a", "KEYS *"):
