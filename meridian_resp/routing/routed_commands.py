@@ -16,6 +16,8 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from cluster.replication.quorum_waits import Failure
 from cluster.slots import slot_of
 from meridian_resp.commands.access_checks import refuse_queued
@@ -53,7 +55,7 @@ from meridian_resp.transfer.backups import BACKUP_COMMANDS, checked_slot
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Awaitable, Callable, Generator, Sequence
 
     from cluster.replication.quorum_waits import Failed
     from meridian_resp.keyspace.database import Database
@@ -89,6 +91,28 @@ class _Command:
         self.is_blocking = Flag.BLOCKING in spec.flags
         self.is_script = Flag.SCRIPT in spec.flags
         self.is_for_replicas = Flag.READONLY in spec.flags and not self.is_script
+
+
+class _HeldTransfer:
+    """Delays MIGRATE until the values that it has read have their quorum. Implements `Held`."""
+
+    def __init__(self, send: Callable[[], Awaitable[Reply]]) -> None:
+        self._send = send
+        self._settled = trio.Event()
+        self._has_failed = False
+
+    async def run(self) -> Reply:
+        await self._settled.wait()
+        if self._has_failed:
+            raise CommandError("TRYAGAIN No key was sent, because the last writes may be lost")
+        return await self._send()
+
+    def release(self) -> None:
+        self._settled.set()
+
+    def fail(self, text: str, failed: Failed) -> None:
+        self._has_failed = True
+        self._settled.set()
 
 
 class _LastArguments:
@@ -282,6 +306,10 @@ class RoutedCommands:
             outcome.steps = run(outcome.steps)
         else:
             outcome.before_reply = hold_reply
+            if command.spec.name == "migrate":
+                held = _HeldTransfer(outcome.work)
+                outcome.work = held.run
+                self._replicas.core.wait(held, session.needs[-1:])
 
     def _run_elsewhere(
         self, command: _Command, context: Context, arguments: list[bytes], slot: int, level: str

@@ -112,3 +112,51 @@ async def test_ok_needs_a_quorum_for_the_deletion(
     assert reply.startswith(("NOQUORUM", "UNKNOWN"))
     await trio.sleep(3)
     assert await servers.ask(2, f"GET {TAG}") == "sent"
+
+
+@pytest.mark.parametrize("level", ["ONE", "QUORUM"])
+async def test_a_value_that_was_undone_is_not_sent(
+    servers: JoinedServers, target: Target, autojump_clock: Clock, level: str
+) -> None:
+    await target.resume()
+    client = servers.connect(1)
+    await client.ask(f"CONSISTENCY {level}")
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    replies = await client.pipeline(f"SET {TAG} undone", f"MIGRATE elsewhere 6379 {TAG} 0 60000")
+    assert replies == ["ERR undone", "NOKEY"]
+    assert not target.streams
+
+
+async def test_a_value_that_is_never_committed_is_not_sent(
+    servers: JoinedServers, target: Target, autojump_clock: Clock
+) -> None:
+    await target.resume()
+    writer, client = servers.connect(1), servers.connect(1)
+    servers.isolate(1)
+    writer.send(f"SET {TAG} lost")
+    await trio.sleep(0.05)
+    assert await client.ask(f"MIGRATE elsewhere 6379 {TAG} 0 60000") != "OK"
+    assert not target.streams
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["at the leader", "forwarded"])
+@pytest.mark.parametrize("level", ["ONE", "QUORUM", "ALL", "LINEARIZABLE"])
+async def test_a_key_moves_at_every_level(
+    servers: JoinedServers, target: Target, autojump_clock: Clock, level: str, number: int
+) -> None:
+    await target.resume()
+    migrate = f"CONSISTENCY {level} MIGRATE elsewhere 6379 {TAG} 0 60000"
+    replies = await servers.connect(number).pipeline(f"SET {TAG} sent", migrate, f"GET {TAG}")
+    assert replies == ["OK", "OK", None]
+    assert b"sent" in await target.last_requests()
+
+
+async def test_nothing_is_sent_without_the_replicas_of_the_level(
+    servers: JoinedServers, target: Target, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"SET {TAG} stays")
+    servers.kill(3)
+    reply = await servers.ask(1, f"CONSISTENCY ALL MIGRATE elsewhere 6379 {TAG} 0 60000")
+    assert reply.startswith("NOQUORUM")
+    assert not target.streams
+    assert await servers.ask(1, f"GET {TAG}") == "stays"
