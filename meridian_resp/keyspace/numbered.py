@@ -298,8 +298,8 @@ class NumberedDatabases:
             if not is_system_key(storage_key):
                 parsed = parse_key(storage_key)
                 changed[(parsed.keyspace_id, parsed.user_key)] = None
-        for one in self.databases:
-            self._state.jobs.cancel(one)
+        for job in self._state.jobs.by_name.values():
+            job.cancel()  # also those without keys, which may have read a draft
         for undo in reversed(self._undo):
             undo()
         by_id.update({database.keyspace_id: database for database in self.databases})

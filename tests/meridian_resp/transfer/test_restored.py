@@ -15,6 +15,7 @@ from storage.keys import metadata_key
 from storage.records import HEADER_BYTES, Record, RecordType, decode_record, encode_record
 from tests.harness.command_runner import START_MS, CommandRunner
 from tests.harness.on_disk import keep_on_disk
+from tests.harness.simulated_server import SimulatedServer, request
 
 LONG = "x" * 1100
 STREAM = [
@@ -163,3 +164,19 @@ def test_mutated_records_are_refused_or_usable(
 def test_a_document_that_commands_cannot_decode_is_refused(text: bytes) -> None:
     record = encode_record(Record(1, b"\0" + text, RecordType.JSON))
     assert b"JSON is invalid" in CommandRunner().run("MERIDIAN", "RESTORE-KEY", "k", 0, record)
+
+
+def test_a_key_is_not_created_from_elements_that_were_undone() -> None:
+    record, elements = records_after(["SADD k " + " ".join(map(str, range(1000)))])
+    server = SimulatedServer(tick_time_max_us=1_000_000).open()
+    client, parts = server.connect(), [part for element in elements for part in element]
+    first = request("MERIDIAN", "RESTORE-ELEMENTS", "k", 0, *parts[2:])
+    draft = int(server.ask(client, first)[1:])
+    server.node.keyspace.abandon_tick("ERR undone")
+    replies = server.ask(
+        client,
+        request("MERIDIAN", "RESTORE-ELEMENTS", "k", draft, *parts[:2]),
+        request("MERIDIAN", "RESTORE-KEY", "k", draft, record),
+    )
+    assert replies.startswith(b"-ERR undone\r\n-ERR") and b"999 elements" in replies
+    assert server.ask(client, "EXISTS k") == b":0\r\n"
