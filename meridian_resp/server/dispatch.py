@@ -277,7 +277,12 @@ class Dispatcher:
                     self._router.confirm_read(command.session, command.wait.keys[0], command.level)
             except CommandError as failure:
                 reply = self.accounting.count_error(failure.text)
-            self._long_commands.end(command.session, reply)
+            self._end_blocked(command, reply)
+
+    def _end_blocked(self, command: BlockedCommand, reply: Reply) -> None:
+        if (command.level or self._conditions.default_level) == "LINEARIZABLE":
+            self.must_sync.add(command.session)
+        self._long_commands.end(command.session, reply)
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
         """Ends a blocked command with null or an error; returns False if there is none."""
@@ -320,9 +325,7 @@ class Dispatcher:
         took_s = time.perf_counter() - started
         runnable.usec += took_s * 1e6
         self.accounting.report_slow(session, runnable.spec.flags, command.given_arguments, took_s)
-        if (command.level or self._conditions.default_level) == "LINEARIZABLE":
-            self.must_sync.add(session)
-        self._long_commands.end(session, outcome)
+        self._end_blocked(command, outcome)
         return True
 
     # --- the gated path ---

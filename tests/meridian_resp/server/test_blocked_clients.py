@@ -123,6 +123,21 @@ def test_linearizable_pops_wait_for_the_log() -> None:
     assert waiting.take() == POPPED
 
 
+async def test_a_linearizable_timeout_waits_for_the_log(autojump_clock: object) -> None:
+    """Otherwise a power failure could undo the pop that the null reply has shown."""
+    async with serving() as server:
+        waiting, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await other.ask("CONSISTENCY LINEARIZABLE RPUSH k a")
+        await other.ask("LPOP k")
+        server.files.on_call = fault = FailWhile(errno.EIO, lambda name, _: name == "sync")
+        waiting.send("CONSISTENCY LINEARIZABLE BLPOP k 0.1")
+        await trio.sleep(0.5)
+        assert await waiting.take() == b""
+        fault.active = False
+        await trio.sleep(5)
+        assert await waiting.take() == b"*-1\r\n"
+
+
 async def test_deadlines_pass_in_order(autojump_clock: object) -> None:
     """Also while nothing else happens."""
     async with serving() as server:
