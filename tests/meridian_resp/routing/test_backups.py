@@ -18,7 +18,7 @@ from trio.abc import Clock
 from cluster.slots import slot_of
 from meridian_resp.server.backups import IDLE_S, OPEN_MAX
 from meridian_resp.transfer.backups import Opened
-from storage.keys import parse_key
+from storage.keys import DRAFT_MARKER, parse_key
 from storage.records import HEADER_BYTES, Record, RecordType, decode_record, encode_record
 from tests.harness.failing_files import FailWhile
 from tests.harness.joined_servers import Client, JoinedServers, joined
@@ -165,6 +165,19 @@ async def test_no_block_is_skipped_or_repeated(
     assert (await read_block(client, opened, 1))[0] == 1
 
 
+async def test_two_requests_for_a_block_do_not_share_its_records(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    first, second = connect(servers, 1), connect(servers, 1)
+    await first.ask(f"SET {TAG} 1")
+    opened = await open_backup(first)
+    for client in (first, second):
+        client.send(f"MERIDIAN BACKUP-READ {SLOT} {opened.identifier} 0")
+    replies = await first.replies(1) + await second.replies(1)
+    ((is_last, _, block),) = [one for one in replies if not str(one).startswith("TRYAGAIN")]
+    assert is_last and len(msgspec.msgpack.decode(block)) == 1
+
+
 async def test_tables_are_released_when_the_client_is_gone(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
@@ -275,3 +288,20 @@ async def test_a_value_that_no_command_can_create_is_refused(
     ]:  # fmt: skip
         reply = await servers.ask(4, request("MERIDIAN", "RESTORE-KEY", TAG, 0, *arguments))
         assert str(reply).startswith("ERR") and "internal" not in str(reply), arguments
+
+
+async def test_an_expired_record_deletes_the_present_key(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    record = encode_record(Record(1, b"text", expiry_ms=1))
+    restore = request("MERIDIAN", "RESTORE-KEY", TAG, 0, record)
+    assert await servers.ask(4, f"SET {TAG} 1", restore) == 0
+    assert await servers.ask(4, f"GET {TAG}") is None
+
+
+async def test_an_element_cannot_replace_the_marker_of_its_draft(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    for suffix in (b"", DRAFT_MARKER):
+        reply = await servers.ask(4, request("MERIDIAN", "RESTORE-ELEMENTS", TAG, 0, suffix, ""))
+        assert reply == "ERR syntax error"

@@ -78,6 +78,16 @@ def test_the_backlog_has_the_last_bytes(monkeypatch: pytest.MonkeyPatch) -> None
         pieces, expected = kept.after(offset), whole[offset:]
 
 
+def test_an_inherited_stream_counts_up_to_the_promotion_and_until_a_gap() -> None:
+    kept = history.History("own")
+    kept.append(b"both", 100)
+    kept.inherit("former", 4)
+    kept.append(b"own", 100)
+    assert [at for at in range(9) if kept.has("former", at, is_meridian=True)] == [0, 1, 2, 3, 4]
+    kept.rename("next")
+    assert not any(kept.has(one, 4, is_meridian=True) for one in ("former", "own", ""))
+
+
 async def test_a_replica_gets_exactly_the_writes_that_it_has_missed(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:

@@ -208,6 +208,22 @@ async def test_a_field_that_was_hidden_before_watch_is_no_change(
     assert replica.ask("EXEC") == (b"*-1\r\n" if has_changed else b"*1\r\n+PONG\r\n")
 
 
+async def test_a_hidden_key_that_the_primary_keeps_is_a_change() -> None:
+    replica = await with_old_data()
+    await replica.apply("SET e 1 PXAT 5")
+    replica.ask("WATCH e", "MULTI", "PING")
+    await replica.apply("PERSIST e")
+    assert replica.ask("EXEC") == b"*-1\r\n"
+
+
+async def test_a_second_watch_does_not_hide_an_expiry() -> None:
+    replica = await with_old_data()
+    await replica.apply(f"SET e 1 PXAT {replica.server.io.wall_ms() + 1000}")
+    replica.ask("WATCH e")
+    replica.server.pass_s(2)
+    assert replica.ask("WATCH e", "MULTI", "PING", "EXEC").endswith(b"*-1\r\n")
+
+
 async def test_after_a_promotion_the_stream_deletes_the_fields_that_were_hidden() -> None:
     replica = await with_old_data()
     await replica.apply("HSET h f 1 g 2", "HPEXPIREAT h 5 FIELDS 1 f")

@@ -70,3 +70,25 @@ async def test_a_deletion_meanwhile_is_reported(target: Target) -> None:
         await other.ask("DEL k")
         await target.resume()
         assert (await client.take()).startswith(b"-TRYAGAIN")
+
+
+async def test_no_key_is_sent_if_select_fails(target: Target) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET k v", MIGRATE + " AUTH word")  # the first OK is for AUTH
+        await target.streams[0].send_all(b"-ERR DB index is out of range\r\n+OK\r\n")
+        assert b"out of range" in await client.take()
+        assert b"RESTORE" not in await target.last_requests()
+        assert await client.ask("EXISTS k") == b":1\r\n"
+
+
+async def test_a_key_that_expires_before_it_is_sent_keeps_an_expiry(
+    target: Target, autojump_clock: Clock
+) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET k v PX 100", MIGRATE + " AUTH word")
+        await trio.sleep(1)
+        await target.streams[0].send_all(b"+OK\r\n" * 2)
+        assert await client.take() == OK
+        assert b"RESTORE\r\n$1\r\nk\r\n$1\r\n1\r\n" in await target.last_requests()

@@ -198,6 +198,20 @@ def test_the_target_database_is_replaced_during_a_move(server: Server, command: 
     assert server.restarted().reply("SELECT 1", "LRANGE l 0 -1") == NAMES
 
 
+def test_the_source_database_is_replaced_during_a_move(server: Server) -> None:
+    server.reply("SELECT 2", "RPUSH l " + " ".join(reversed(NAMES)))
+    server.begin(server.slow, "MOVE l 1")
+    server.reply("SWAPDB 0 2")
+    assert server.finish(server.slow) == [1]
+    assert server.restarted().reply("SELECT 1", "LRANGE l 0 -1") == NAMES[::-1]
+
+
+@pytest.mark.parametrize("store", ["SUNIONSTORE new s", "COPY s new"])
+def test_a_stored_result_can_be_changed(server: Server, store: str) -> None:
+    server.reply(store, "SREM new e000", "SADD new more")
+    assert sorted(server.restarted().reply("SMEMBERS new")) == [*NAMES[1:], "more"]
+
+
 def test_a_source_expires_during_a_computation(server: Server) -> None:
     server.begin(server.slow, "SADD s more", "EXPIRE s 1", "ZUNIONSTORE r 2 s z")
     server.pass_s(2)
@@ -230,10 +244,11 @@ def test_a_draft_survives_compaction_but_not_a_crash(server: Server) -> None:
     server.begin(server.slow, "COPY l new")
     crashed = server.restarted()
     for _ in range(4):
+        server.keyspace.large.clean_up()
         server.tick()
         trio.run(server.compact)
     assert server.finish(server.slow) == [1]
-    assert server.reply("LRANGE new 0 -1") == NAMES
+    assert server.restarted().reply("LRANGE new 0 -1") == NAMES
     assert len(crashed.elements()) > 400
     assert crashed.reclaim() == 400
 
