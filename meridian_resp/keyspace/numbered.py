@@ -292,7 +292,6 @@ class NumberedDatabases:
     def undo_tick(self) -> None:
         """Undoes everything since the last commit. None of it is in storage."""
         self.undone_ticks += 1
-        by_id = {database.keyspace_id: database for database in self.databases}
         changed: dict[tuple[int, bytes], None] = {}
         for storage_key, _ in self.batch.entries:
             if not is_system_key(storage_key):
@@ -302,7 +301,8 @@ class NumberedDatabases:
             job.cancel()  # also those without keys, which may have read a draft
         for undo in reversed(self._undo):
             undo()
-        by_id.update({database.keyspace_id: database for database in self.databases})
+        # Other ids belong to databases whose caches were just dropped.
+        by_id = {database.keyspace_id: database for database in self.databases}
         for keyspace_id, key in changed:
             database = by_id.get(keyspace_id)
             if database is not None:
