@@ -216,6 +216,13 @@ async def test_a_hidden_key_that_the_primary_keeps_is_a_change() -> None:
     assert replica.ask("EXEC") == b"*-1\r\n"
 
 
+async def test_a_snapshot_that_replaces_a_watched_key_is_a_change() -> None:
+    replica = await with_old_data()
+    replica.ask("WATCH k", "MULTI", "PING")
+    await replica.load(dumped("SET k new"), b"new")
+    assert replica.ask("EXEC") == b"*-1\r\n"
+
+
 async def test_a_second_watch_does_not_hide_an_expiry() -> None:
     replica = await with_old_data()
     await replica.apply(f"SET e 1 PXAT {replica.server.io.wall_ms() + 1000}")
