@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from cluster import requests as r
+from cluster.encoding import encode
 from cluster.identity import Endpoint, NodeId
+from cluster.journal.records import Record, RecordKind
 from cluster.metadata.commands import AssignSlots, RemoveMember, SetConfigEpoch, SetSetting
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
@@ -213,3 +215,20 @@ def test_seeds_of_other_nodes_do_not_bring_a_removed_node_back() -> None:
     assert removed.map is None
     world.must(member, r.Meet((removed.port.endpoint,)))
     world.run_until(world.is_agreed, 10.0)
+
+
+def test_a_voter_that_crashed_between_the_records_of_an_abort_drops_its_log() -> None:
+    world = CalmWorld(3)
+    voter, *others = world.machines
+    for machine in others:
+        world.world.ask(machine, r.Meet((voter.port.endpoint,)))
+    assert world.network.run_for(30.0, lambda: voter.state.log.group is not None)
+    for machine in others:
+        world.world.crash(machine, "kept")
+    world.run(1.0)
+    assert voter.process is not None and voter.state.log.map is None
+    aborted = Record(RecordKind.BOOTSTRAP_ABORTED, encode(voter.state.log.cluster))
+    voter.process.journal.append([aborted])
+    world.world.crash(voter, "kept")
+    world.world.start(voter)
+    assert voter.state.log.cluster is None

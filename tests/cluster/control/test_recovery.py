@@ -6,10 +6,11 @@ from typing import Any
 
 import pytest
 from attrs import evolve
+from msgspec.structs import replace
 
 from cluster import requests as r
 from cluster.control_state import ControlState
-from cluster.identity import NodeId
+from cluster.identity import ClusterId, NodeId
 from cluster.journal.journal import newest_content
 from cluster.journal.records import RecordKind
 from cluster.metadata.commands import (
@@ -19,13 +20,13 @@ from cluster.metadata.commands import (
     SetSetting,
     VoterReport,
 )
-from cluster.metadata.values import MemberState
+from cluster.metadata.values import MemberState, Predecessor
 from cluster.metadata.views import SlotView
 from cluster.recovery import Recovery
 from cluster.replication.messages import JournalRecord
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT
-from cluster.transport.messages import MapReply, decode_message
+from cluster.transport.messages import ClusterRecovered, MapReply, decode_message
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import SimulatedMachine
@@ -729,3 +730,59 @@ def test_votes_in_partitions_survive_a_compaction_and_a_recovery() -> None:
     world.run(5.0)
     accept(world, asked, lose(world, world.machines[:2]))
     assert asked.state.groups.by_group == {1: vote}
+
+
+def recover_from_an_older_map() -> tuple[CalmWorld, SimulatedMachine, NodeId]:
+    """Returns a running member whose map is newer than the recovery, and a node that is down."""
+    world = formed(3)
+    behind, ahead, down = world.machines
+    nodes = ahead.state.own_id, down.state.own_id
+    world.network.divide({behind.port.number})
+    world.run(5.0)
+    for number in range(9):
+        world.must(ahead, SetSetting("color", str(number)))
+    lose(world, [ahead, down])
+    world.must(behind, r.AcceptOldCopies(nodes))
+    world.network.heal()
+    world.world.start(ahead)
+    world.run(30.0)
+    return world, ahead, nodes[1]
+
+
+def test_a_node_does_not_follow_a_recovery_that_lacks_changes_of_its_map() -> None:
+    _, ahead, _ = recover_from_an_older_map()
+    assert not map_of(ahead).continues and map_of(ahead).settings["color"] == "8"
+
+
+def test_an_older_copy_does_not_answer_the_survey_for_a_remaining_member() -> None:
+    world = formed(5, is_stop_expected=True)
+    *gone, asked, copied = world.machines
+    copy = copied.disk.crash_clone(copied.rng, "kept")
+    world.world.crash(copied, "kept")
+    world.world.start(copied)
+    world.run(5.0)
+    nodes = lose(world, gone)
+    world.world.crash(copied, "kept")
+    copied.disk = copy
+    world.world.start(copied)
+    assert "does not answer" in world.refused(asked, r.ShowLoss(nodes))
+
+
+@pytest.mark.parametrize("is_valid", [True, False], ids=["unconfirmed", "invalid"])
+def test_a_node_follows_only_a_valid_map_of_the_cluster_that_the_sender_is_in(
+    is_valid: bool,
+) -> None:
+    world = formed(3)
+    world.world.is_honest = False
+    sender, receiver, _ = world.machines
+    current = map_of(receiver)
+    successor = replace(
+        current,
+        cluster=ClusterId("00000000-0000-4000-8000-000000000000"),
+        continues=(Predecessor(current.cluster, current.epoch),),
+        replicas=current.replicas if is_valid else 0,
+    )
+    sender.state.outbox.send(receiver.port.endpoint, ClusterRecovered(successor))
+    world.run(5.0)
+    assert map_of(receiver).cluster == current.cluster
+    assert receiver.state.outbox.counts["messages_refused_map"] == (not is_valid)

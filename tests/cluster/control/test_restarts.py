@@ -8,7 +8,7 @@ from cluster.identity import NodeId
 from cluster.metadata import libraries, start_history
 from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
-from cluster.requests import AcceptOldCopies, Form
+from cluster.requests import AcceptOldCopies, ForceSync, Form
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_checkers import LogsMatch, MapsNeverGoBack, OneLeaderPerTerm, OneMapPerEpoch
@@ -542,3 +542,18 @@ def test_several_copies_are_accepted_only_for_nodes_that_are_down() -> None:
     world = formed()
     nodes = tuple(machine.node for machine in world.machines[1:])
     assert "is alive" in world.refused(world.machines[0], AcceptOldCopies(nodes))
+
+
+def test_a_compaction_keeps_the_start_that_the_map_records() -> None:
+    world = formed()
+    machine = follower_of(world)
+    world.network.divide({machine.port.number})
+    restart(world, machine)
+    saves = machine.state.outbox.saves
+    saves.is_failing = True  # the next input compacts the journal
+    world.must(machine, ForceSync())
+    saves.is_failing = False
+    world.run(1.0)
+    world.network.heal()
+    restart(world, machine)
+    world.run_until(world.is_agreed)

@@ -173,3 +173,10 @@ def test_the_state_in_a_replaced_directory_is_not_overwritten(tmp_path: Path) ->
     open_state(cluster_files(str(data)), Random(2))
     with pytest.raises(OSError, match="moved or removed"):
         renew_state(files, [VOTE], Random(3))
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_power_failure_right_after_a_start_keeps_the_earlier_start(mode: str) -> None:
+    files = CrashableFileSystem()
+    nonces = [open_state(files, Random(seed)).identity.generation.nonce for seed in range(2)]
+    assert starts(open_state(files.crash_clone(Random(1), mode), Random(2))) == nonces

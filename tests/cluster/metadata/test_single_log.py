@@ -20,7 +20,7 @@ from cluster.metadata.metadata_log import LogMessage, MetadataLog
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import dropped_record, map_record, recover
 from cluster.metadata.values import ClusterMap
-from cluster.raft import Configuration, Entry, HardState, Snapshot
+from cluster.raft import Configuration, Entry, EntryKind, HardState, Snapshot
 from cluster.raft.messages import AppendRequest, Heartbeat, SnapshotRequest, VoteRequest
 from cluster.transport.messages import (
     MapReply,
@@ -327,3 +327,70 @@ def test_a_leader_ignores_proposals_for_another_cluster() -> None:
     node.receive(ProposalRequest(OTHER, Proposal(1, SetSetting("name", "value"))))
     node.sync()
     assert node.log.map == FIRST
+
+
+def entries_after(previous: Entry, *entries: Entry, commit: int) -> RaftMessage:
+    request = AppendRequest(
+        **FROM_N2,
+        previous_index=previous.index,
+        previous_term=previous.term,
+        entries=entries,
+        commit=commit,
+    )
+    return RaftMessage(CLUSTER, request)
+
+
+def setting(index: int) -> Entry:
+    return Entry(index, 5, encode(Proposal(index, SetSetting("name", str(index)))))
+
+
+def test_a_map_is_not_used_while_its_commit_index_is_being_saved_with_later_entries() -> None:
+    node = Node(voters=3)
+    node.receive(append(1, setting(2).data))
+    node.sync()
+    node.receive(entries_after(setting(2), setting(3), commit=2))
+    assert node.log.map == Node(node.journal).log.map
+    node.sync()
+    assert node.log.map.settings["name"] == "2"
+
+
+def test_a_snapshot_lacks_a_configuration_that_is_not_committed() -> None:
+    node = Node(voters=3)
+    last = MetadataOptions().snapshot_entries + 1
+    change = Entry(last + 1, 5, b"", EntryKind.CONFIGURATION, Configuration.of(N1, N2))
+    entries = [Entry(index, 5, b"", EntryKind.EMPTY) for index in range(2, last + 1)]
+    node.receive(entries_after(Entry(1, 1, b""), *entries, change, commit=last))
+    node.sync()
+    assert recover(node.log.records()).group.snapshot == Snapshot(
+        last, 5, Configuration.of(N1, N2, N3)
+    )
+
+
+def test_a_map_follower_does_not_become_a_learner_of_another_cluster() -> None:
+    node = follower()
+    node.receive(RaftMessage(OTHER, BEAT))
+    assert node.log.status.role == "map follower"
+
+
+def test_a_queued_save_of_an_aborted_log_publishes_no_map() -> None:
+    node = Node(voters=3)
+    node.receive(RaftMessage(CLUSTER, SNAPSHOT, LATER))
+    node.log.abort(0.0)
+    node.sync()
+    assert node.log.map is None
+
+
+def test_a_map_that_was_being_saved_at_an_abort_does_not_displace_the_next_one() -> None:
+    node, other = Node(), replace(LATER, cluster=OTHER)
+    node.fetch(LATER)
+    node.log.abort(0.0)
+    node.receive(MapReply(OTHER, None, other, token=node.see(N2, 4, OTHER)[N2].token))
+    node.sync()
+    assert node.log.map == Node(node.journal).log.map == other
+
+
+def test_a_broken_link_to_another_node_does_not_repeat_a_proposal() -> None:
+    node = follower()
+    assert node.propose(7).keys() == {N2}
+    node.log.link_failed(N3, node.now)
+    assert node.process() == {}

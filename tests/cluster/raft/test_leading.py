@@ -131,3 +131,19 @@ def test_a_save_does_not_count_for_later_entries() -> None:
     member.save(member.held.pop(0))
     member.tell(member.accept("2", 4))
     assert member.group.status().commit == 2
+
+
+def test_a_joint_configuration_does_not_end_before_it_is_committed() -> None:
+    member = leader()
+    member.tell(Propose(1, b"x"), ChangeMembership(token=2, voters=("4",), removed=("3",)))
+    member.tell(member.accept("2", 2))
+    assert member.group.status().commit == 2 and member.group.configuration.is_joint
+    member.tell(member.accept("2", 3))
+    assert not member.group.configuration.is_joint
+
+
+def test_a_leader_does_not_step_down_before_its_removal_is_committed() -> None:
+    member = leader()
+    member.tell(Propose(1, b"x"), ChangeMembership(token=2, removed=("1",)))
+    member.tell(member.accept("2", 2), member.accept("3", 2))
+    assert (member.group.status().commit, member.group.role) == (2, Role.LEADER)

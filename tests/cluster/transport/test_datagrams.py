@@ -154,3 +154,15 @@ def test_any_bytes_are_refused_and_service_goes_on(datagrams: list[bytes]) -> No
     finally:
         first.datagrams.close()
         second.datagrams.close()
+
+
+def test_a_renewed_node_sends_under_its_new_id_and_refuses_that_id(
+    pair: tuple[Node, Node],
+) -> None:
+    first, second = pair
+    identity = identity_of(5)
+    first.datagrams.renew(identity)
+    data = first.sealed(b"x")
+    opened = second.datagrams.open(SOURCE, data)
+    assert (opened.sender, opened.nonce) == (identity.node, identity.generation.nonce)
+    assert first.datagrams.open(SOURCE, data) is None
