@@ -432,8 +432,12 @@ class Recovery:
     ) -> None:
         state = self._state
         cluster = ClusterId(new_id(state.rng))
+        # An accepted copy must not vote in the old log. In the new one it has forgotten no votes,
+        # and no other voter could end its exclusion.
+        own = replace(changed.members[state.own_id], is_set_back=False)
         successor = replace(
             changed,
+            members={**changed.members, own.node: own},
             cluster=cluster,
             continues=(*current.continues, Predecessor(current.cluster, current.epoch)),
             # New epochs invalidate commands that were prepared for the old cluster.

@@ -8,7 +8,7 @@ from cluster.identity import NodeId
 from cluster.metadata import libraries, start_history
 from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
-from cluster.requests import AcceptOldCopies, ForceSync, Form
+from cluster.requests import AcceptOldCopies, ForceSync, Form, Meet
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_checkers import LogsMatch, MapsNeverGoBack, OneLeaderPerTerm, OneMapPerEpoch
@@ -557,3 +557,27 @@ def test_a_compaction_keeps_the_start_that_the_map_records() -> None:
     world.network.heal()
     restart(world, machine)
     world.run_until(world.is_agreed)
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_an_accepted_copy_that_recovers_the_cluster_serves_and_votes(is_alone: bool) -> None:
+    world = formed(5, is_stop_expected=True)
+    victim, other, *gone = sorted(world.machines, key=lambda it: it.state.log.is_leader)
+    node = victim.node
+    set_back(world, victim)
+    world.run_until(lambda: len(other.state.live_members()) == 4, within_s=60.0)
+    world.must(other, AcceptOldCopies((node,)))
+    for machine in gone:
+        world.world.crash(machine, "kept")
+    world.world.start(victim)
+    world.run_until(lambda: victim.state.map.members[node].is_set_back)
+    if is_alone:
+        world.world.crash(other, "kept")
+        gone.append(other)
+    world.run(60.0)
+    world.must(victim, AcceptLoss(tuple(one.node for one in gone), victim.state.map.epoch))
+    world.run_until(world.is_agreed)
+    for _ in range(2):
+        world.must(world.world.add(world.options), Meet((victim.port.endpoint,)))
+    world.run_until(lambda: len(victim.state.log.status.voters) == 3)
+    assert map_of(victim).members[node].set_backs == 1
