@@ -206,12 +206,14 @@ class Recovery:
         return _RECOVERING_MS if is_recovering and leaderless_ms != 0 else leaderless_ms
 
     def on_node_state(self, node: NodeId, start: int, reply: NodeStateReply) -> None:
-        survey = self._surveys.get(reply.token)
+        state, survey = self._state, self._surveys.get(reply.token)
+        # A node that has joined another cluster has a start that this one never records.
+        is_valid = reply.cluster != state.bootstrap.cluster or state.is_known(node, start)
         if self._successor is not None and reply.token == self._token:
             successor, self._successor = self._successor, None
             if reply.cluster == successor.cluster:
                 self._follow(successor, node)
-        elif survey is not None and node in survey.asked and self._state.is_known(node, start):
+        elif survey is not None and node in survey.asked and is_valid:
             survey.replies[node] = reply
             if self._is_complete(survey):
                 self._conclude(reply.token)
@@ -309,7 +311,8 @@ class Recovery:
         if current is None or not current.members.keys() >= set(survey.lost):
             state.outbox.refuse(request_id, _MEMBERS_CHANGED)
             return
-        leaderless_ms = [reply.leaderless_ms for reply in survey.replies.values()]
+        replies = [reply for reply in survey.replies.values() if reply.cluster == current.cluster]
+        leaderless_ms = [reply.leaderless_ms for reply in replies]
         leaderless_ms.append(state.log.leaderless_ms(state.now))
         has_leader = 0 in leaderless_ms
         reports, later, moves = self._reporting.reports, [], ReportVoters(())

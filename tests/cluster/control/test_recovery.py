@@ -786,3 +786,9 @@ def test_a_node_follows_only_a_valid_map_of_the_cluster_that_the_sender_is_in(
     world.run(5.0)
     assert map_of(receiver).cluster == current.cluster
     assert receiver.state.outbox.counts["messages_refused_map"] == (not is_valid)
+
+
+def test_a_member_that_leads_another_cluster_prevents_a_recovery() -> None:
+    world, ahead, down = recover_from_an_older_map()
+    for request in (r.ShowLoss((down,)), AcceptLoss((down,), 99), r.AcceptOldCopies((down,))):
+        assert "has left this cluster" in world.refused(ahead, request)
