@@ -80,8 +80,12 @@ class OldCopies:
         assert state.map is not None
         voters = set(state.log.status.voters)
         intact = {node for node, member in state.map.members.items() if not member.is_set_back}
-        voting = voters & intact & {member.node for member in state.live_members()}
-        if command.node in voting and 2 * (len(voting) - 1) <= len(voters):
+        running = intact & {member.node for member in state.live_members()}
+        voting = voters & running
+        if command.node in running and not voters:  # a map follower learns them with its next map
+            text = f"ERR {command.node} is running, and may be a voter; try again in a moment"
+            state.outbox.refuse(request_id, text)
+        elif command.node in voting and 2 * (len(voting) - 1) <= len(voters):
             text = f"ERR {command.node} is running, and the metadata log needs its vote"
             state.outbox.refuse(request_id, text)
         else:

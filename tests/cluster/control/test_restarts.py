@@ -245,6 +245,14 @@ def test_no_copy_is_accepted_for_a_running_voter_that_the_log_needs(count: int) 
         assert "is running" in world.refused(asked, AcceptOldCopies((voter.node,)))
 
 
+def test_a_node_that_does_not_know_the_voters_accepts_no_copy_for_a_running_node() -> None:
+    world = formed(2)
+    asked, voter = sorted(world.machines, key=lambda it: it.state.log.is_leader)
+    restart(world, asked)
+    assert world.network.run_for(1.0, lambda: len(asked.state.live_members()) == 2)
+    assert "is running" in world.refused(asked, AcceptOldCopies((voter.node,)))
+
+
 def restore_rolling_backups(world: CalmWorld) -> tuple[NodeId, ...]:
     """Leaves all machines stopped, with disks from a rolling restart. Returns their ids."""
     nodes = tuple(machine.node for machine in world.machines)
