@@ -219,3 +219,8 @@ def test_a_compacted_journal_keeps_a_prepared_or_committed_proposal() -> None:
     for message, stage in ((PREPARE, Stage.PREPARED), (COMMIT, Stage.COMMITTED)):
         node.receive(1, message)
         assert BootstrapProcess(2, node.core.durable.records()).core.stage is stage
+
+
+def test_a_proposer_does_not_report_an_abort_while_it_prepares() -> None:
+    node, cluster = proposing()
+    assert node.receive(2, wire.BootstrapQuery(cluster, is_proposer=True)) == {}

@@ -320,3 +320,18 @@ def test_error_at_every_call(code: int, count: int) -> None:
             where = f"seed {SEED}, error {code} at call {number}, {mode}"
             check_recovered(files.crash_clone(Random(number), mode), workload, where)
     assert failures > 50
+
+
+def test_a_new_file_does_not_omit_a_damaged_record_whose_mark_was_not_written() -> None:
+    files = CrashableFileSystem()
+    journal, _ = open_journal(files)
+    header = files.read(journal.name)
+    save(journal, ONE)
+    files.open_append(journal.name).write_at(0, header)
+    files.on_call = FailWhile(errno.EIO, is_sync)
+    with pytest.raises(OSError, match="Input/output"):
+        save(journal, TWO)
+    files.on_call = None
+    files.open_append(journal.name).write_at(journal.size_bytes - 3, b"???")
+    with pytest.raises(CorruptionError, match="a durable record is damaged"):
+        save(journal, TWO)

@@ -61,3 +61,12 @@ async def test_failed_writes_pause_longer_each_time_and_lose_nothing(
     assert after_crash.records[:-1] == (A, B, C)
     assert [entry.levelname for entry in caplog.records] == ["ERROR", "WARNING"]
     assert "Make room" in caplog.text
+
+
+def test_a_rewrite_without_records_is_written() -> None:
+    queue = SaveQueue()
+    queue.add([A])
+    write = queue.next_write()
+    queue.rewrite([])
+    queue.complete(write, 0.0)
+    assert queue.next_write() == Write((), True, 1)

@@ -98,3 +98,13 @@ def test_no_delta_spans_an_installed_snapshot() -> None:
     log.note(ahead, after, Proposal(99, command))
     assert log.delta_since(19, after) is None
     assert log.delta_since(20, after) is not None
+
+
+def test_commands_from_before_a_whole_map_are_in_no_delta() -> None:
+    current, log = logged(first_map(2))
+    held = replace(current, epoch=current.epoch + 5)
+    proposal = Proposal(9, SetSetting("later", "yes"))
+    newer, _ = apply_command(held, 9, proposal.command)
+    log.note_followed(held.epoch, Delta(held.epoch, newer.epoch, (proposal,), newer.digest()))
+    assert log.delta_since(held.epoch, newer) is not None
+    assert log.delta_since(held.epoch - 1, newer) is None

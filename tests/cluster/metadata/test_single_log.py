@@ -394,3 +394,23 @@ def test_a_broken_link_to_another_node_does_not_repeat_a_proposal() -> None:
     assert node.propose(7).keys() == {N2}
     node.log.link_failed(N3, node.now)
     assert node.process() == {}
+
+
+def test_the_only_voter_keeps_a_log_that_has_the_changes_of_its_newer_map() -> None:
+    node = Node(voters=1)
+    node.propose(1)
+    node.sync()
+    assert node.journal.pop().kind is RecordKind.RAFT_HARD_STATE  # the commit index
+    restarted = Node([*node.journal, map_record(node.log.map)])
+    restarted.sync()
+    assert restarted.log.is_leader
+
+
+def test_an_old_copy_of_the_only_voter_drops_its_log_and_ends_the_term_of_the_leader() -> None:
+    """The leader may count on entries that the node had acknowledged."""
+    node = Node([*Node(voters=1).journal, map_record(LATER)])
+    node.receive(RaftMessage(CLUSTER, BEAT))
+    node.receive(append(1, setting(2).data))
+    assert node.log.group is None
+    sent = node.receive(RaftMessage(CLUSTER, BEAT)) | node.sync()
+    assert sent[N2].message.term > BEAT.term

@@ -116,3 +116,11 @@ def test_terms_never_fall() -> None:
     member = LoneMember(term=4)
     with pytest.raises(AssertionError):
         member.group._state.become_follower(3, None)
+
+
+def test_the_saved_vote_of_an_earlier_term_does_not_count() -> None:
+    member = LoneMember(voters=1)
+    member.is_disk_held = True
+    member.tell(Campaign(), Campaign())
+    member.save(member.held.pop(0))
+    assert (member.group.role, member.group.term) == (Role.CANDIDATE, 2)

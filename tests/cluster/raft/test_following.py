@@ -80,3 +80,13 @@ def test_an_outdated_message_does_not_acknowledge_uncommitted_entries() -> None:
     old = SnapshotRequest(source="2", target="1", term=2, snapshot=snapshot)
     for message in (old, member.append(2, (0, 0), (1,))):
         assert last(member.tell(message), AppendReply).index == 2
+
+
+def test_a_save_of_entries_that_a_snapshot_has_replaced_does_not_extend_the_log() -> None:
+    member = LoneMember()
+    member.is_disk_held = True
+    member.tell(member.append(1, (0, 0), (1, 1, 1)))
+    snapshot = Snapshot(2, 2, member.group.configuration)
+    member.tell(SnapshotRequest(source="2", target="1", term=2, snapshot=snapshot))
+    member.finish_disk()
+    assert member.group.status().last_index == 2
