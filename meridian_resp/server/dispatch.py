@@ -42,6 +42,7 @@ from meridian_resp.session.outcomes import (
     run_to_end,
     with_last_arguments,
 )
+from meridian_resp.session.pubsub import is_for_subscribers
 from meridian_resp.session.registry import CommandSpec, Flag
 from meridian_resp.session.replies import LastingReply, PushedMessage, transaction_reply
 from meridian_resp.session.reply_limit import UNCHECKED_BYTES, reply_bytes_max
@@ -68,8 +69,6 @@ _BIG_REPLY_BYTES: Final = 16384
 _KEPT_REPLY_BYTES: Final = 256
 #: A long transaction must not make the followers of this node elect another leader.
 _COMMANDS_PER_KEEPALIVE: Final = 8
-#: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
-_FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
 #: Commands that MULTI does not queue.
 _NOT_QUEUED: Final = frozenset({"exec", "discard", "multi", "watch", "quit", "reset"})
 #: Commands that change the level of the connection. The level of a prefix does not apply to them.
@@ -436,7 +435,7 @@ class Dispatcher:
             text := self._conditions.role_refusal(session, spec)
         ):
             return self._refuse(session, runnable, text)
-        if session.protocol == 2 and session.is_subscriber and not _is_for_subscribers(spec):
+        if session.protocol == 2 and session.is_subscriber and not is_for_subscribers(spec):
             return self._refuse(session, runnable, errors.not_for_subscribers(runnable.name))
         if self._conditions.is_busy and Flag.ALLOW_BUSY not in spec.flags:
             return self._refuse(session, runnable, self._context.server.scripts.busy_error)
@@ -739,10 +738,6 @@ class Dispatcher:
             self.account(session, runnable, arguments, 0.0)
         self._begin_long(session, outcome)
         return None
-
-
-def _is_for_subscribers(spec: CommandSpec) -> bool:
-    return spec.name in _FOR_SUBSCRIBERS or spec.name.endswith("subscribe")
 
 
 def _big_bytes(out: list[bytes]) -> int:

@@ -18,6 +18,7 @@ from meridian_resp.session.replies import PublishedMessage
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.session import Session
 
 logger = logging.getLogger(__name__)
@@ -27,6 +28,12 @@ _OVERHEAD_BYTES: Final = 64
 #: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
 #: so the check at the end of the tick is not enough.
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
+#: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
+_FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
+
+
+def is_for_subscribers(spec: CommandSpec) -> bool:
+    return spec.name in _FOR_SUBSCRIBERS or spec.name.endswith("subscribe")
 
 
 class Publication(NamedTuple):
