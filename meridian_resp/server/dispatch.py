@@ -285,10 +285,10 @@ class Dispatcher:
 
     def unblock(self, session: Session, refusal: str | None) -> bool:
         """Ends a blocked command with null or an error; returns False if there is none."""
-        if self.blocked.remove(session) is None:
+        if (command := self.blocked.remove(session)) is None:
             return False
         reply = NULL_ARRAY if refusal is None else self.accounting.count_error(refusal)
-        self._long_commands.end(session, reply)
+        self._end_blocked(command, reply)
         return True
 
     def restart_orphans(self) -> None:

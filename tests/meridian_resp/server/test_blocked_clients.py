@@ -123,6 +123,18 @@ def test_linearizable_pops_wait_for_the_log() -> None:
     assert waiting.take() == POPPED
 
 
+def test_a_linearizable_command_that_is_unblocked_waits_for_the_log() -> None:
+    server = SimulatedServer().open()
+    waiting, other = server.connect(), server.connect()
+    identifier = int(server.ask(waiting, "CLIENT ID")[1:])
+    server.ask(waiting, "CONSISTENCY LINEARIZABLE BLPOP k 0")
+    server.ask(other, "SET unsynced 1")
+    assert server.ask(other, f"CLIENT UNBLOCK {identifier}") == b":1\r\n"
+    assert waiting.take() == b""
+    server.sync()
+    assert waiting.take() == b"*-1\r\n"
+
+
 async def test_a_linearizable_timeout_waits_for_the_log(autojump_clock: object) -> None:
     """Otherwise a power failure could undo the pop that the null reply has shown."""
     async with serving() as server:
