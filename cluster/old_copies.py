@@ -83,7 +83,7 @@ class OldCopies:
         running = intact & {member.node for member in state.live_members()}
         voting = voters & running
         if command.node in running and not voters:  # a map follower learns them with its next map
-            text = f"ERR {command.node} is running, and may be a voter; try again in a moment"
+            text = f"ERR {command.node} is running, and may be a voter; try again, or ask a voter"
             state.outbox.refuse(request_id, text)
         elif command.node in voting and 2 * (len(voting) - 1) <= len(voters):
             text = f"ERR {command.node} is running, and the metadata log needs its vote"

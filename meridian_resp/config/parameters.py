@@ -253,8 +253,8 @@ class Parameters(StorageParameters):
     )
     appendfsync: AppendFsync = choice(
         "appendfsync", AppendFsync.EVERYSEC, Section.DURABILITY,
-        "When the log is fsynced: before each reply (always), every second (everysec), or only"
-        " after 8 MB (no). A power failure loses no acknowledged write (always), about"
+        "When the log is fsynced: before each reply (always), every second (everysec), or after"
+        " about 8 MB (no). A power failure loses no acknowledged write (always), about"
         " a second of writes (everysec), or more (no). A crash of the process loses no"
         " acknowledged write with any of them.",
         change=Change.HOOK,

@@ -140,6 +140,7 @@ class NumberedDatabases:
         self.batch = WriteBatch()
         self.databases = [Database(state, one, one, self.batch) for one in range(count)]
         self.ceiling = 0
+        #: MIGRATE compares it to detect that the values it has read were undone.
         self.undone_ticks = 0
         #: None unless the data is a copy of a primary, and can continue with its stream.
         self.position: Position | None = None
@@ -301,7 +302,7 @@ class NumberedDatabases:
             job.cancel()  # also those without keys, which may have read a draft
         for undo in reversed(self._undo):
             undo()
-        # Other ids belong to databases whose caches were just dropped.
+        # A database that got its former id back has dropped its cache, so its keys are skipped.
         by_id = {database.keyspace_id: database for database in self.databases}
         for keyspace_id, key in changed:
             database = by_id.get(keyspace_id)

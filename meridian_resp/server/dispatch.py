@@ -378,7 +378,7 @@ class Dispatcher:
             session.is_blocked = True
             return
         needs_sync = self._router is None and session in self.must_sync
-        if needs_sync and isinstance(outcome, Later) and outcome.conclude:  # it writes at its end
+        if needs_sync and isinstance(outcome, Later) and outcome.conclude:  # it may write later
             outcome.before_reply = partial(self.must_sync.add, session)
         self._long_commands.start(session, outcome)
 
