@@ -208,3 +208,28 @@ def test_a_default_user_that_is_off_admits_no_new_client() -> None:
     server = SimulatedServer().open()
     assert server.ask(server.connect(), "ACL SETUSER default off") == OK
     assert server.ask(server.connect(), "GET a").startswith(b"-NOAUTH")
+
+
+def test_a_subscriber_gets_no_message_after_losing_its_channel() -> None:
+    server = SimulatedServer().open()
+    client, admin = log_in(server, "+@all &a"), server.connect()
+    server.ask(client, "SUBSCRIBE a")
+    assert server.ask(admin, "ACL SETUSER alice resetchannels", "PUBLISH a 1") == OK + b":0\r\n"
+    assert server.ask(client) == b""
+
+
+def test_a_subscribed_pattern_must_remain_allowed_literally() -> None:
+    """The rule `&?` matches the text `*`, but not all channels that this pattern matches."""
+    server = SimulatedServer().open()
+    client = log_in(server, "+@all &*")
+    server.ask(client, "PSUBSCRIBE *")
+    server.ask(server.connect(), "ACL SETUSER alice resetchannels &?")
+    assert client.is_closed
+
+
+def test_acl_save_writes_no_file_that_would_stop_the_start(tmp_path: Path) -> None:
+    path = tmp_path / "users.acl"
+    server = SimulatedServer(aclfile=str(path), requirepass=b"a").open()
+    reply = server.ask(server.connect(), "AUTH a", "ACL SETUSER default nopass", "ACL SAVE")
+    assert b"Clear requirepass" in reply
+    assert not path.exists()
