@@ -17,7 +17,7 @@ from cluster import events
 from cluster.control_plane import ControlPlane
 from cluster.control_state import ControlState
 from cluster.identity import Endpoint, NodeId
-from cluster.journal.identity_file import read_identity
+from cluster.journal.identity_file import Identity
 from cluster.journal.journal import Journal
 from cluster.journal.records import RecordKind
 from cluster.journal.save_queue import Write
@@ -204,7 +204,8 @@ class World:
         process.journal.close()
         machine.process = None
         machine.has_left = machine.has_left or not restart.is_same_node
-        former = read_identity(machine.disk) if restart.is_same_node else None
+        own = process.plane.state
+        former = Identity(own.own_id, own.generation) if restart.is_same_node else None
         state = renew_state(machine.disk, restart.records, machine.rng, former=former)
         for answered in restart.answers:
             machine.answers.pop(answered.request_id)(answered.answer)
