@@ -5,7 +5,7 @@ were not reported (unreported_moves.py). Without a majority, the node that gets 
 a *new cluster* from its current map, with itself as the only voter:
 
 1. All other remaining members must answer, have no newer map, have known no leader for
-   `leaderless_s`, and not be at this step themselves.
+   `leaderless_s`, and not be at this step themselves. The node must have run for `confirm_s`.
 2. The node atomically replaces its journal by that of the new cluster.
 3. It answers gossip from the old cluster with the new map. Remaining members then replace their
    journals too. A node that was declared lost restarts under a new id.
@@ -102,9 +102,10 @@ class Recovery:
         self._token = 0
         #: A confirmed map of another cluster that lacks this node, and the node that confirmed it.
         self._excluding: tuple[ClusterMap, NodeId] | None = None
-        #: The last diverged cluster for which an error was logged.
+        #: The last successor that this node has refused with an error in the log.
         self._refused: ClusterId | None = None
         self._search_at = state.now + _SEARCH_S
+        self._started_at = state.now
 
     def deadline(self) -> float | None:
         return min([self._search_at, *[survey.send_at for survey in self._surveys.values()]])
@@ -386,6 +387,12 @@ class Recovery:
                 f"ERR the metadata log has had no leader for only {shortest_ms / 1000:.0f} s and "
                 "may elect one; try again in a moment"
             )
+        # Only voters count the time without a leader, and none of them may remain.
+        if self._state.now < self._started_at + self._state.options.confirm_s:
+            return (
+                "ERR this node has just started, and does not know yet which members are alive; "
+                "try again in a moment"
+            )
         for node in sorted({*survey.asked, self._state.own_id}):
             if not _lists_copies(self._reporting.reports.get(node), current):
                 return f"ERR {node} has not reported its copies yet; try again in a moment"
@@ -479,12 +486,14 @@ class Recovery:
         elif epoch is not None:
             if current.epoch <= epoch:
                 self._switch_to(successor, None)
-                return
-            state.outbox.log(
-                logging.ERROR,
-                f"Cluster {successor.cluster} was recovered from epoch {epoch} of this cluster, "
-                f"which has reached epoch {current.epoch}. This node does not follow it",
-            )
+            elif self._refused != successor.cluster:
+                self._refused = successor.cluster
+                state.outbox.log(
+                    logging.ERROR,
+                    f"Cluster {successor.cluster} was recovered from epoch {epoch} of this "
+                    f"cluster, which has reached epoch {current.epoch}. This node does not "
+                    "follow it",
+                )
 
     def _switch_to(
         self, successor: ClusterMap, group: DurableGroup | None, *answers: Answered

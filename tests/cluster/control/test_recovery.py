@@ -363,6 +363,19 @@ def test_recovery_waits_for_a_possible_election() -> None:
     assert "may elect one; try again" in text or "has changed since" in text
 
 
+@pytest.mark.parametrize("is_loss", [True, False])
+def test_a_node_that_has_just_started_does_not_replace_a_running_voter(is_loss: bool) -> None:
+    world = formed(2)
+    follower, voter = sorted(world.machines, key=lambda machine: machine.state.log.is_leader)
+    assert voter.node is not None
+    nodes, epoch = (voter.node,), map_of(voter).epoch
+    world.world.crash(follower, "kept")
+    world.world.start(follower)
+    request = AcceptLoss(nodes, epoch) if is_loss else r.AcceptOldCopies(nodes)
+    assert "has just started" in world.refused(follower, request)
+    world.run_until(world.is_agreed)
+
+
 def test_halves_that_were_both_recovered_stay_apart() -> None:
     world = with_keys(4)
     halves = world.machines[:2], world.machines[2:]

@@ -541,9 +541,12 @@ def test_a_newer_backup_does_not_follow_an_older_one() -> None:
     world.world.start(oldest)
     world.run(30.0)
     world.must(oldest, AcceptOldCopies(nodes[1:]))
+    lines: list[str] = []
+    world.network.print_line = lines.append
     world.world.start(newest)
-    world.run(10.0)
+    world.run(60.0)
     assert map_of(newest).cluster != map_of(oldest).cluster
+    assert sum("does not follow" in line for line in lines) == 1
 
 
 def test_several_copies_are_accepted_only_for_nodes_that_are_down() -> None:
