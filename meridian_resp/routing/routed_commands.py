@@ -99,19 +99,22 @@ class _HeldTransfer:
     def __init__(self, send: Callable[[], Awaitable[Reply]]) -> None:
         self._send = send
         self._settled = trio.Event()
-        self._has_failed = False
+        self.refusal = ""
 
     async def run(self) -> Reply:
         await self._settled.wait()
-        if self._has_failed:
-            raise CommandError("TRYAGAIN No key was sent, because the last writes may be lost")
+        if self.refusal:
+            raise CommandError(self.refusal)
         return await self._send()
 
     def release(self) -> None:
         self._settled.set()
 
     def fail(self, text: str, failed: Failed) -> None:
-        self._has_failed = True
+        if failed.reason is Failure.TIMEOUT:
+            self.refusal = text.partition(";")[0] + "; nothing was done"
+        else:
+            self.refusal = "TRYAGAIN No key was sent, because the last writes may be lost"
         self._settled.set()
 
 
@@ -309,6 +312,7 @@ class RoutedCommands:
             if command.spec.name == "migrate":
                 held = _HeldTransfer(outcome.work)
                 outcome.work = held.run
+                outcome.before_reply = lambda: check() if held.refusal else hold_reply()
                 self._replicas.core.wait(held, session.needs[-1:])
 
     def _run_elsewhere(

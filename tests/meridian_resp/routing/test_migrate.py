@@ -151,12 +151,15 @@ async def test_a_key_moves_at_every_level(
     assert b"sent" in await target.last_requests()
 
 
+@pytest.mark.parametrize("number", [1, 2], ids=["at the leader", "forwarded"])
 async def test_nothing_is_sent_without_the_replicas_of_the_level(
-    servers: JoinedServers, target: Target, autojump_clock: Clock
+    servers: JoinedServers, target: Target, autojump_clock: Clock, number: int
 ) -> None:
     await servers.ask(1, f"SET {TAG} stays")
     servers.kill(3)
-    reply = await servers.ask(1, f"CONSISTENCY ALL MIGRATE elsewhere 6379 {TAG} 0 60000")
-    assert reply.startswith("NOQUORUM")
+    began = trio.current_time()
+    reply = await servers.ask(number, f"CONSISTENCY ALL MIGRATE elsewhere 6379 {TAG} 0 60000")
+    assert reply.startswith("NOQUORUM needed 3 of 3") and reply.endswith("; nothing was done")
+    assert trio.current_time() - began < 1.5 * servers[1].settings.quorum_timeout_ms / 1000
     assert not target.streams
     assert await servers.ask(1, f"GET {TAG}") == "stays"
