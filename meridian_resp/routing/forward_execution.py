@@ -235,8 +235,7 @@ class ForwardExecution:
         key = peer, request.client, request.slot
         lane = self._lanes.get(key)
         if request.refusal is not None and request.kind is Kind.CANCEL:
-            if lane is not None:
-                self._cancel(lane, request)
+            self.cancel(peer, request)
         elif request.kind is _SCRIPTS:
             self._change_scripts(request.commands)
         elif lane is not None or not self._start(peer, request):
@@ -468,7 +467,11 @@ class ForwardExecution:
         lane.requests.appendleft((request, now))
         self._retire(proxy)
 
-    def _cancel(self, lane: _Lane, cancel: ForwardedRequest) -> None:
+    def cancel(self, peer: Peer, cancel: ForwardedRequest) -> None:
+        """Ends a blocking request, if it has arrived and has no reply yet."""
+        lane = self._lanes.get((peer, cancel.client, cancel.slot))
+        if lane is None:
+            return
         for request, _ in lane.requests:
             if request.number == cancel.number:
                 request.refusal = cancel.refusal

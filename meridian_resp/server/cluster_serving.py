@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.context import Context
     from meridian_resp.session.pubsub import PubSub
+    from meridian_resp.session.session import Session
     from storage.engine import Engine
 
 logger = logging.getLogger(__name__)
@@ -306,6 +307,18 @@ class ClusterServing:
         reports = self.replicas.core.take_reports()
         if reports:
             self._port.request_nowait(ReportVoters(tuple(reports)), lambda answer: None)
+
+    def end_wait(self, session: Session, refusal: str = "") -> bool:
+        """See `Forwarding.end_wait`. A request that waits on this node is cancelled at once.
+
+        Its cancellation would arrive in the next tick, after the writes of this one.
+        """
+        own = self.connections.own
+        count = len(own.requests)
+        has_ended = self.forwarding.end_wait(session, refusal)
+        for cancel in own.requests[count:]:
+            self.execution.cancel(own, cancel)
+        return has_ended
 
     def keep_alive(self) -> None:
         """Sends keepalives to the peers during a long command.

@@ -537,7 +537,7 @@ class Node:
             self.output.close_later(session, "closed by another client's command")
             self.pubsub.forget(session)
             if self.serving is not None:  # the leader must learn of it before the next push
-                self.serving.forwarding.end_wait(session)
+                self.serving.end_wait(session)
 
     def pause(self, until_ms: int, *, writes_only: bool) -> None:
         was_paused = self.keyspace.state.is_paused
@@ -562,9 +562,7 @@ class Node:
     def _end_wait_for_keys(self, session: Session, refusal: str | None) -> bool:
         if self.dispatcher.unblock(session, refusal):
             return True
-        return self.serving is not None and self.serving.forwarding.end_wait(
-            session, refusal or ""
-        )
+        return self.serving is not None and self.serving.end_wait(session, refusal or "")
 
     def unpause(self) -> None:
         self.conditions.unpause()
