@@ -407,11 +407,13 @@ class Forwarding:
             assert request.route is not None
             peer, route = request.route.peer, self._routes[request.message.slot]
             is_blocked = request.blocking is not None and request.message.refusal is None
+            # After an error, the client's next command would run here and overtake the request.
+            is_here = peer.replication is None and not self._is_stopping
             if peer.is_closed:
                 self._lose(request, "has closed the connection")
             elif peer.is_silent and route is not None and route != request.route:
                 self._lose(request, "has stopped answering and was replaced")
-            elif now - request.since >= (math.inf if is_blocked else timeout_s):
+            elif now - request.since >= (math.inf if is_blocked or is_here else timeout_s):
                 request.may_repeat = False
                 self._lose(request, f"did not answer within {timeout_s * 1000:.0f} ms")
         self.retry_parked()
