@@ -363,7 +363,7 @@ class ForwardExecution:
         elif kind is Kind.TRANSACTION:
             queue = [(self._find(split_level(one)[1], is_portable), one) for one in commands]
             proxy.queue, proxy.queue_error = queue, False
-            self._execute(proxy, [b"EXEC"])
+            self._execute(proxy, [self._context.commands.names["exec"]])
             # Reset the session after EXEC, so that later requests take the plain path of dispatch.
             self._proxy.queue, self._proxy.consistency = None, ""
             self._context.server.change_state(self._proxy)

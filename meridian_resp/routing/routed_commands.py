@@ -73,7 +73,7 @@ if TYPE_CHECKING:
 
 _OPEN_BRACE: Final = ord("{")
 _NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
-_EVAL_NAMES: Final = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
+_EVAL_NAMES: Final = {"evalsha": "eval", "evalsha_ro": "eval_ro"}
 _OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
 #: Commands without keys that must not overtake the client's forwarded requests.
 _ORDERED: Final = frozenset({"publish", "spublish", "wait", "waitaof"})
@@ -666,5 +666,7 @@ def _with_source(context: Context, spec: CommandSpec, given: list[bytes]) -> lis
         with suppress(CommandError):  # the leader returns the same error
             context.server.scripts.remember(arguments[1])
         return given
-    source = context.server.scripts.source(arguments[1])
-    return given if source is None else at_level(level, [other, source, *arguments[2:]])
+    name, source = context.commands.names[other], context.server.scripts.source(arguments[1])
+    if source is None or not name:
+        return given
+    return at_level(level, [name, source, *arguments[2:]])

@@ -235,6 +235,8 @@ class CommandTable(Generic[S_co]):
         assert not inner, f"sub-commands without a container: {sorted(inner)}"
         #: All commands by their names before `rename`, including the disabled ones.
         self.originals = dict(self.by_name)
+        #: The present name of each of them; empty if it is disabled.
+        self.names = {name: name.encode("latin-1").upper() for name in self.by_name}
 
     def rename(self, old: bytes, new: bytes) -> None:
         """Renames a command, or disables it if `new` is empty.
@@ -250,6 +252,7 @@ class CommandTable(Generic[S_co]):
         if wanted in self.by_name:
             raise ValueError(f"{name} can't be renamed to {wanted}: this command already exists")
         spec = self.by_name.pop(name)
+        self.names[spec.name] = new
         if wanted:
             self.by_name[wanted] = spec
 

@@ -1,0 +1,37 @@
+"""`rename-command` for the commands that a node sends in place of its client's."""
+
+from __future__ import annotations
+
+import pytest
+from trio.abc import Clock
+
+from meridian_resp.config.redis_values import CommandRename
+from meridian_resp.server.command_table import renamed_table
+from tests.harness import simulated_server
+from tests.harness.joined_servers import KEYS, joined
+
+A = KEYS[1]
+
+
+def rename(monkeypatch: pytest.MonkeyPatch, old: bytes, new: bytes) -> None:
+    table = renamed_table([CommandRename(old, new)])
+    monkeypatch.setattr(simulated_server, "command_table", lambda: table)
+
+
+@pytest.mark.parametrize("name", [b"secret", b""], ids=["renamed", "disabled"])
+async def test_evalsha_is_forwarded_without_eval(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, name: bytes
+) -> None:
+    rename(monkeypatch, b"EVAL", name)
+    async with joined() as servers:
+        digest = await servers.ask(2, "SCRIPT LOAD return(redis.call('incr',KEYS[1]))")
+        assert await servers.ask(2, f"EVALSHA {digest} 1 {A}") == 1
+        assert await servers.ask(2, "MULTI", f"EVALSHA {digest} 1 {A}", "EXEC") == [2]
+
+
+async def test_a_transaction_is_forwarded_if_exec_is_renamed(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rename(monkeypatch, b"EXEC", b"commit")
+    async with joined() as servers:
+        assert await servers.ask(2, "MULTI", f"INCR {A}", "COMMIT") == [1]
