@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 from trio.testing import MockClock as Clock
 
-from tests.harness.joined_servers import KEYS, Client, JoinedServers
+from tests.harness.joined_servers import KEYS, Client, JoinedServers, joined
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
@@ -204,3 +204,26 @@ async def test_tracking_that_began_before_an_old_map_is_invalidated_when_the_ver
     assert await cache.take() == []
     servers.set_map(replace(servers.map, epoch=servers.map.epoch + 1, protocol=4))
     assert await after(cache, 3) == [EVERYTHING]
+
+
+async def test_a_split_read_is_not_cached_from_a_follower_without_a_leader(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    cache = await tracking(servers, 2)
+    servers.isolate(2)
+    await trio.sleep(2)
+    await servers.ask(1, f"SET {A} 1")
+    assert str(await cache.ask(f"CONSISTENCY ONE MGET {A} {C}")).startswith("NOQUORUM")
+
+
+async def test_a_write_that_misses_its_quorum_invalidates_everything(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4, quorum_timeout_ms=100) as servers:
+        cache = await tracking(servers, 4)
+        await cache.ask(f"GET {A}")
+        servers.held |= {(2, 1), (3, 1)}
+        assert (await servers.ask(1, f"SET {A} 1")).startswith("NOQUORUM")
+        servers.heal()
+        assert await after(cache, 0.1) == [EVERYTHING]
+        assert await cache.ask(f"GET {A}") == "1"

@@ -214,3 +214,12 @@ async def test_an_unreadable_key_fails_watch_and_then_exec(
         assert "planted" in await client.ask(f"WATCH {A}")
     assert await client.ask(*INCREMENT) is None
     assert await client.ask(*INCREMENT) == [1]
+
+
+async def test_a_second_watch_keeps_the_version_of_the_first(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    await client.ask(f"WATCH {A}")
+    await servers.ask(1, f"SET {A} 1")
+    assert await client.ask(f"WATCH {A} {B}", *INCREMENT) is None

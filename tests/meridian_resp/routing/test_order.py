@@ -1,0 +1,132 @@
+"""A client's requests take effect once and in order, whichever way each of them takes."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+
+A, B, C = KEYS.values()
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        [f"INCR {A}"],
+        ["MULTI", f"INCR {A}", "EXEC"],
+        [f"EVAL return(redis.call('incr',KEYS[1])) 1 {A}"],
+        [f"MSET {A} 1 {B} 1"],
+        ["FLUSHALL"],
+    ],
+    ids=lambda write: write[0].split()[0],
+)
+async def test_a_write_without_an_answer_is_not_sent_again(
+    servers: JoinedServers, autojump_clock: Clock, write: list[str]
+) -> None:
+    client = servers.connect(4)
+    servers.held.add((1, 4))
+    client.send(*write)
+    await trio.sleep(0.1)
+    assert await servers.ask(1, f"SET {A} 10") == "OK"
+    servers.disconnect(1, 4)
+    servers.heal()
+    assert (await client.replies(len(write)))[-1].startswith("UNKNOWN")
+    assert await client.ask(f"GET {A}") == "10"
+
+
+async def test_a_read_is_not_sent_again_after_a_later_one_was_answered(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    await client.ask(f"SET {A} old")
+    servers.held.add((1, 3))
+    client.send(f"CONSISTENCY ALL GET {A}", f"GET {A}")
+    await trio.sleep(0.1)
+    await servers.ask(1, f"SET {A} new")
+    servers.disconnect(1, 4)
+    servers.heal()
+    first, second = await client.replies(2)
+    assert first.startswith("CLUSTERDOWN") and second == "old"
+
+
+async def test_a_read_does_not_overtake_a_write_after_a_later_request_has_ended(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """A follower does not have the write, so it must not answer while the write is pending."""
+    client = servers.connect(2)
+    servers.held.add((1, 3))
+    servers.latency = lambda: 0.01
+    client.send(f"CONSISTENCY ALL SET {A} 1", f"GET {A}")
+    await trio.sleep(0.1)
+    servers.held.add((1, 2))
+    await servers.ask(1, f"CONSISTENCY ONE SET {A} 2")
+    client.send(f"CONSISTENCY ONE GET {A}")
+    await trio.sleep(0.1)
+    servers.heal()
+    assert await client.replies(3) == ["OK", "1", "2"]
+
+
+async def test_a_replica_does_not_answer_ahead_of_a_forwarded_write(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert await servers.ask(2, f"SET {A} 1", f"CONSISTENCY ONE GET {A}") == "1"
+
+
+@pytest.mark.parametrize(
+    ("commands", "value"),
+    [
+        (["MULTI", f"SET {A} last", "EXEC"], "last"),
+        (["MULTI", f"SET {A} last", "DBSIZE", "EXEC"], "last"),
+        (["MULTI", f"EVAL return(redis.call('set',ARGV[1],'last')) 0 {A}", "EXEC"], "last"),
+        (["FLUSHALL"], None),
+    ],
+    ids=["transaction", "transaction for this node", "transaction without keys", "FLUSHALL"],
+)
+async def test_nothing_overtakes_the_parts_of_a_split_command(
+    autojump_clock: Clock, commands: list[str], value: str | None
+) -> None:
+    async with joined(3, replicas=1) as servers:
+        client = servers.connect(1)
+        await client.pipeline(f"MSET {A} first {B} first", *commands)
+        assert await client.ask(f"GET {A}") == value
+
+
+async def test_wait_covers_a_write_that_is_not_sent_yet(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    servers.kill(2)
+    servers.held |= {(1, 3), (3, 1)}
+    await trio.sleep(0.05)
+    client.send(f"SET {B} 1", "WAIT 1 100")
+    await trio.sleep(0.5)
+    servers.heal()
+    assert await client.replies(2) == ["OK", 1]
+
+
+async def test_the_requests_of_an_ended_connection_are_dropped(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """Otherwise they could overwrite what the client sends on the next connection."""
+    await servers.ask(1, "CLIENT PAUSE 2000 WRITE")
+    client = servers.connect(4)
+    client.send(f"SET {A} 1")
+    await trio.sleep(0.1)
+    servers.disconnect(1, 4)
+    assert (await client.replies(1))[0].startswith("UNKNOWN")
+    await trio.sleep(3)
+    assert await servers.ask(1, f"GET {A}") is None
+
+
+async def test_a_pop_that_waits_for_a_pause_can_be_cancelled(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"RPUSH {A} job", "CLIENT PAUSE 1000 WRITE")
+    client = servers.connect(4)
+    client.send(f"BLPOP {A} 0")
+    await trio.sleep(0.1)
+    await servers.ask(4, "CLIENT KILL TYPE normal")
+    await trio.sleep(2)
+    assert await servers.ask(1, f"LLEN {A}") == 1
