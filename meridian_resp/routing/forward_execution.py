@@ -68,6 +68,9 @@ FOR_INDEXES: Final = frozenset(
 WAS_SPLIT: Final = "TRYAGAIN The partition is being split"
 NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing was done"
 MALFORMED: Final = "ERR The forwarded request is malformed"
+TRANSFER_ENDED: Final = (
+    "TRYAGAIN No key was deleted, because the partition has changed. The target may have copies"
+)
 _ANSWERED: Final = Status.ANSWERED
 _COMMAND: Final = Kind.COMMAND
 _SCRIPTS: Final = Kind.SCRIPTS
@@ -487,7 +490,12 @@ class ForwardExecution:
     def restart_orphans(self) -> None:
         """Stops the long requests whose partitions were closed."""
         for proxy in list(self.running):
-            if proxy.partition is not None and proxy.partition.is_closed:
+            if proxy.partition is None or not proxy.partition.is_closed:
+                continue
+            if proxy.must_finish and proxy.last_command == "migrate":  # it may have sent keys
+                self._answer(proxy, error(TRANSFER_ENDED))
+                self._retire(proxy)
+            else:
                 self._restart(proxy)
 
     def forget_peer(self, peer: Peer) -> None:

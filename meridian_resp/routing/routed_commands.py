@@ -31,6 +31,7 @@ from meridian_resp.protocol.replies import NULL_ARRAY, error
 from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
     NOT_READY,
+    TRANSFER_ENDED,
     ProxySession,
     is_portable,
 )
@@ -96,25 +97,39 @@ class _Command:
 class _HeldTransfer:
     """Delays MIGRATE until the values that it has read have their quorum. Implements `Held`."""
 
-    def __init__(self, send: Callable[[], Awaitable[Reply]]) -> None:
+    def __init__(
+        self,
+        send: Callable[[], Awaitable[Reply]],
+        partition: Partition,
+        hold_reply: Callable[[], None],
+    ) -> None:
         self._send = send
+        self._partition = partition
+        self._hold_reply = hold_reply
         self._settled = trio.Event()
-        self.refusal = ""
+        self._refusal = ""
 
     async def run(self) -> Reply:
         await self._settled.wait()
-        if self.refusal:
-            raise CommandError(self.refusal)
+        if self._refusal:
+            raise CommandError(self._refusal)
         return await self._send()
+
+    def before_reply(self) -> None:
+        """The command may start again only if nothing was sent. A refusal needs no quorum."""
+        if self._partition.is_closed and not self._refusal:
+            raise CommandError(TRANSFER_ENDED)
+        if self._partition.is_closed or not self._refusal:
+            self._hold_reply()
 
     def release(self) -> None:
         self._settled.set()
 
     def fail(self, text: str, failed: Failed) -> None:
         if failed.reason is Failure.TIMEOUT:
-            self.refusal = text.partition(";")[0] + "; nothing was done"
+            self._refusal = text.partition(";")[0] + "; nothing was done"
         else:
-            self.refusal = "TRYAGAIN No key was sent, because the last writes may be lost"
+            self._refusal = "TRYAGAIN No key was sent, because the last writes may be lost"
         self._settled.set()
 
 
@@ -310,9 +325,8 @@ class RoutedCommands:
         else:
             outcome.before_reply = hold_reply
             if command.spec.name == "migrate":
-                held = _HeldTransfer(outcome.work)
-                outcome.work = held.run
-                outcome.before_reply = lambda: check() if held.refusal else hold_reply()
+                held = _HeldTransfer(outcome.work, partitions[0], hold_reply)
+                outcome.work, outcome.before_reply = held.run, held.before_reply
                 self._replicas.core.wait(held, session.needs[-1:])
 
     def _run_elsewhere(

@@ -93,12 +93,22 @@ async def test_only_the_value_that_the_target_has_is_deleted(
     assert await servers.ask(2, f"SET {TAG} newer") == "OK"
     await target.resume()
     (reply,) = await client.replies(1)
-    if reply == "OK":
-        assert b"newer" in await target.last_requests()
-        assert await servers.ask(2, f"GET {TAG}") is None
-    else:
-        assert reply.startswith("TRYAGAIN")
-        assert await servers.ask(2, f"GET {TAG}") == "newer"
+    assert reply.startswith("TRYAGAIN") and len(target.streams) == 1
+    assert await servers.ask(2, f"GET {TAG}") == "newer"
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["at the leader", "forwarded"])
+async def test_the_error_after_a_lost_majority_admits_the_copy(
+    servers: JoinedServers, target: Target, autojump_clock: Clock, number: int
+) -> None:
+    client = await start_migrate(servers, target, number)
+    servers.kill(2)
+    servers.kill(3)
+    await trio.sleep(3)
+    await target.resume()
+    (reply,) = await client.replies(1)
+    assert b"sent" in await target.last_requests()
+    assert reply.startswith("TRYAGAIN") and "target may have" in reply
 
 
 @pytest.mark.parametrize("number", [1, 3], ids=["at the leader", "forwarded"])
