@@ -33,6 +33,7 @@ CLOCK_KEY: Final = system_key("clock")
 LIBRARIES_KEY: Final = system_key("libraries")
 POSITION_KEY: Final = system_key("position")
 INDEXES_KEY: Final = system_key("indexes")
+UNCOUNTED_KEY: Final = system_key("uncounted")
 
 _count = struct.Struct(">IQQ")
 _number = struct.Struct(">Q")
@@ -144,13 +145,40 @@ def decode_position(record: bytes) -> Position | None:
         ) from None
 
 
+def announce_loss(store: Store) -> None:
+    """Logs that a repair is about to change the tables. It must be durable before that change.
+
+    Only this batch begins with the counts, so point-in-time recovery can recognize it.
+    """
+    counts = store.get(COUNTS_KEY) or encode_counts(0, {})
+    version, batch = version_of(counts), WriteBatch()
+    batch.put(COUNTS_KEY, counts)
+    batch.put(UNCOUNTED_KEY, encode_number(version, 1))
+    if store.get(POSITION_KEY) is not None:  # a replica needs a snapshot to get the keys back
+        batch.put(POSITION_KEY, encode_position(version, None))
+    store.commit(batch)
+
+
+def is_uncounted(store: Store) -> bool:
+    """Returns whether the last `announce_loss` still needs its `recount`."""
+    record = store.get(UNCOUNTED_KEY)
+    return record is not None and decode_number(record) != 0 and not has_only_partitions(store)
+
+
+def has_only_partitions(store: Store) -> bool:
+    """Returns whether all keys belong to a cluster, so that `recount` must not count them."""
+    record = store.get(COUNTS_KEY)
+    return store.group_logs.is_used and not (record and decode_counts(record))
+
+
 def recount(store: Store) -> int:
     """Counts all keys again after some were lost; returns their number.
 
     Takes a few seconds per million keys. The store must not be in use by a keyspace.
     """
     keyspaces = store.get(KEYSPACES_KEY)
-    living = None if keyspaces is None else set(decode_keyspaces(keyspaces)[0])
+    ids, next_id = ([], 0) if keyspaces is None else decode_keyspaces(keyspaces)
+    listed = set(ids)
     counts: dict[int, tuple[int, int]] = {}
     version = 0
     for key, record in store.scan(b"", SYSTEM_PREFIX):
@@ -158,13 +186,12 @@ def recount(store: Store) -> int:
         if is_tombstone(record) or not is_metadata_key(key):
             continue
         number = keyspace_id_of(key)
-        if living is None or number in living:
+        if number in listed or number >= next_id:  # see `keyspace_ids`
             keys, expiring = counts.get(number, (0, 0))
             counts[number] = keys + 1, expiring + (expiry_of(record) is not None)
     batch = WriteBatch()
+    batch.put(UNCOUNTED_KEY, encode_number(version, 0))
     batch.put(COUNTS_KEY, encode_counts(version, counts))
-    if store.get(POSITION_KEY) is not None:  # a replica needs a snapshot to get the keys back
-        batch.put(POSITION_KEY, encode_position(version, None))
     store.commit(batch)
     return sum(keys for keys, _ in counts.values())
 

@@ -21,6 +21,7 @@ from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, storage_options
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.system_records import is_uncounted, recount
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.routing.forward_execution import ForwardExecution
 from meridian_resp.routing.publications import PUBLICATION_BYTES_MAX
@@ -94,6 +95,12 @@ def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
         StorageError: the system records cannot be read, or there are keys in databases that are
             not configured.
     """
+    if is_uncounted(engine.store):
+        logger.warning("Counting the keys, because `sstable repair` has not done so")
+        try:
+            recount(engine.store)
+        except StorageError as error:
+            logger.error("The counts of keys may be wrong until the next start: %s", error)
     keyspace = Keyspace(
         engine.store,
         collection_classes(),

@@ -7,7 +7,7 @@ import pytest
 from meridian_resp.errors import TickAbandoned
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.staging import Staging
-from meridian_resp.keyspace.system_records import Position, recount
+from meridian_resp.keyspace.system_records import Position, announce_loss
 from tests.harness.memory_store import MemoryStore
 from tests.meridian_resp.keyspace.test_keyspace import opened, put
 
@@ -58,5 +58,5 @@ def test_a_repair_that_has_lost_keys_deletes_the_position() -> None:
     keyspace = opened(store)
     keyspace.numbered.set_position(POSITION)
     keyspace.commit()
-    recount(store)  # type: ignore[arg-type] # it has the methods of a store
+    announce_loss(store)  # type: ignore[arg-type] # it has the methods of a store
     assert opened(store).numbered.position is None

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from meridian_resp.keyspace.system_records import recount
-from storage import StorageOptions
+from meridian_resp.keyspace.system_records import announce_loss, has_only_partitions, recount
+from storage import StorageError, StorageOptions
 from storage.engine import Engine
 from storage.filenames import FileKind, parse_name, table_name
 from storage.sstable.metadata import TableMetadata
@@ -126,12 +126,21 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"{text}. Nothing was changed. Restore the file, or repeat the command with "
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
-        await tables.accept_loss(number, keep_doubtful=options.accept_loss == KEEP_OLDER)
-        keys = recount(engine.store)
-        return [
-            Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful}),
-            Line(f"the loss was accepted; {keys} keys are left", {"keys": keys}),
-        ]
+        found_line = Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful})
+        keep_doubtful = options.accept_loss == KEEP_OLDER
+        if has_only_partitions(engine.store):
+            await tables.accept_loss(number, keep_doubtful=keep_doubtful)
+            return [found_line, Line("the loss was accepted", {"keys": None})]
+        announce_loss(engine.store)
+        await engine.sync()
+        await tables.accept_loss(number, keep_doubtful=keep_doubtful)
+        try:
+            keys = recount(engine.store)
+        except StorageError as error:
+            raise Failure(
+                f"{text}. The loss was accepted, but the keys cannot be counted: {error}"
+            ) from error
+        return [found_line, Line(f"the loss was accepted; {keys} keys are left", {"keys": keys})]
 
 
 def _slot(key: bytes) -> int:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from meridian_resp.keyspace.system_records import KEYSPACES_KEY, encode_keyspaces, recount
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY, announce_loss, encode_keyspaces
 from meridian_resp.transfer.backups import Continuation
 from storage.backups import LogPosition
 from storage.engine import Engine
@@ -164,13 +164,13 @@ def test_restore_does_not_cross_an_accepted_loss(
 ) -> None:
     data, copy = tmp_path / "data", tmp_path / "copy"
 
-    async def end_a_repair() -> None:
+    async def begin_a_repair() -> None:
         engine = Engine(StorageOptions(str(data), workers=0, segment_bytes_override=4096))
         async with engine.maintenance():
-            recount(engine.store)
+            announce_loss(engine.store)
 
     add_segments(data, 1, key=metadata_key(0, b"a"))
-    trio.run(end_a_repair)
+    trio.run(begin_a_repair)
     shutil.copytree(data, copy)
     add_segments(data, 1)
     restore = ["wal", "restore", "--log", str(data)]

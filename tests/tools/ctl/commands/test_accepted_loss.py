@@ -1,0 +1,140 @@
+"""What a server finds after `meridian-ctl sstable repair --accept-loss`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from meridian_resp.keyspace.system_records import (
+    POSITION_KEY,
+    Position,
+    decode_position,
+    encode_position,
+)
+from storage import StorageOptions, WriteBatch
+from storage.compaction.compactor import Compactor
+from storage.engine import Engine
+from storage.errors import WriteRefusedError
+from tests.harness.cluster_processes import cluster_of, wait_until
+from tests.harness.server_process import running
+from tests.tools.ctl.commands.test_sstable import fill
+from tests.tools.ctl.transfers import client_of
+from tools.ctl.__main__ import main
+
+
+def write_tables(data: Path, *commands: str, options: tuple[str, ...] = ()) -> list[Path]:
+    """Writes one table for each group of commands; returns all tables, oldest first."""
+    with running(data, *options) as server, client_of(server.port) as client:
+        for group in commands:
+            for command in group.split(", "):
+                client.execute_command(*command.split())
+            client.save()
+        assert server.stop() == 0
+    return sorted(data.glob("*.sst"))
+
+
+def accept_loss(table: Path) -> int:
+    return main(["sstable", "repair", "--accept-loss", "keep-older", str(table)])
+
+
+def keys_of(data: Path, database: int = 0) -> tuple[int, list[bytes]]:
+    with running(data) as server, client_of(server.port, db=database) as client:
+        return client.dbsize(), sorted(client.keys())
+
+
+@pytest.fixture
+def interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Presses Ctrl-C as soon as the table is replaced."""
+    accept = Compactor.accept_loss
+
+    async def accept_and_end(self: Compactor, number: int, *, keep_doubtful: bool) -> None:
+        await accept(self, number, keep_doubtful=keep_doubtful)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Compactor, "accept_loss", accept_and_end)
+
+
+def test_databases_that_were_added_to_the_configuration_keep_their_keys(tmp_path: Path) -> None:
+    write_tables(tmp_path, "SET flushed 1, FLUSHDB", options=("--databases", "2"))
+    *_, table = write_tables(tmp_path, "SELECT 5, SET kept 1", "SET lost 1")
+    table.unlink()
+    assert accept_loss(table) == 0
+    assert keys_of(tmp_path, 5) == (1, [b"kept"])
+
+
+def test_a_cluster_node_starts_afterwards(tmp_path: Path) -> None:
+    """Its tables still have flushed keys. They must not count as keys of a single server."""
+    with cluster_of(tmp_path, 1, options=("--cluster-bootstrap", "yes")) as (node,):
+        wait_until(lambda: node.ask("SET flushed 1") == b"+OK", 60, "the cluster is formed")
+        assert node.ask("SAVE", "FLUSHALL", "SET flushed 2", "SAVE") == b"+OK"
+        assert node.ask("SET lost 1", "SAVE") == b"+OK"
+        node.stop()
+        (table := max(node.directory.glob("*.sst"))).unlink()
+        assert accept_loss(table) == 0
+        node.start()
+        wait_until(lambda: node.ask("GET flushed") == b"2", 60, "the key is served")
+
+
+@pytest.mark.usefixtures("interrupted")
+def test_an_interrupted_repair_hides_neither_keys_nor_the_loss(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    data, archive = tmp_path / "data", tmp_path / "archive"
+    options = "--wal-archive-dir", str(archive)
+    *_, table = write_tables(data, "SET back 1", "DEL back", options=options)
+    table.unlink()
+    assert accept_loss(table) == 130
+    restore = ["wal", "restore", str(tmp_path / "new"), "--log", str(archive), "--log", str(data)]
+    assert main(restore) == 1
+    assert "the loss of a table was accepted" in capsys.readouterr().err
+    assert keys_of(data) == (1, [b"back"])
+
+
+def test_keys_are_counted_when_another_damaged_table_is_back(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    *_, other, table = write_tables(tmp_path, "SET kept 1", "SET lost 1")
+    saved = other.read_bytes()
+    other.unlink()
+    table.unlink()
+    assert accept_loss(table) == 1
+    message = capsys.readouterr().err
+    with running(tmp_path) as server, client_of(server.port) as client:
+        assert client.get("lost") is None
+    other.write_bytes(saved)
+    assert keys_of(tmp_path) == (1, [b"kept"])
+    assert "The loss was accepted" in message
+
+
+async def position_of(data: Path, new: Position | None = None) -> Position | None:
+    engine = Engine(StorageOptions(str(data), workers=0))
+    async with engine.maintenance():
+        if new is not None:
+            (batch := WriteBatch()).put(POSITION_KEY, encode_position(3, new))
+            engine.store.commit(batch)
+        return decode_position(engine.store.get(POSITION_KEY))
+
+
+@pytest.mark.usefixtures("interrupted")
+def test_a_replica_needs_a_snapshot_even_after_an_interrupted_repair(tmp_path: Path) -> None:
+    trio.run(fill, tmp_path)
+    assert trio.run(position_of, tmp_path, Position("a" * 40, 7, 0, False))
+    (table := max(tmp_path.glob("*.sst"))).unlink()
+    assert accept_loss(table) == 130
+    assert trio.run(position_of, tmp_path) is None
+
+
+def test_no_table_is_replaced_if_the_log_cannot_be_fsynced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(_: Engine) -> None:
+        raise WriteRefusedError("the fsync has failed")
+
+    trio.run(fill, tmp_path)
+    (table := max(tmp_path.glob("*.sst"))).unlink()
+    with monkeypatch.context() as patch:
+        patch.setattr(Engine, "sync", fail)
+        assert accept_loss(table) == 1
+    assert accept_loss(table) == 0
