@@ -182,3 +182,13 @@ def test_an_export_that_is_interrupted_in_its_rename_does_not_deny_the_file(
     assert ctl(single, "export", "--replace", path) == 130
     assert "either unchanged or complete" in capsys.readouterr().err
     assert path.read_bytes().startswith(b"REDIS")
+
+
+def test_an_export_keeps_a_file_that_has_appeared_meanwhile(
+    single: redis.Redis, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "dump.rdb"
+    monkeypatch.setattr(Server, "require_current", lambda _: path.write_bytes(b"of Redis"))
+    assert ctl(single, "export", path) == 1
+    assert "--replace overwrites a regular file. No file was written" in capsys.readouterr().err
+    assert [one.read_bytes() for one in tmp_path.iterdir()] == [b"of Redis"]

@@ -163,8 +163,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
 def run_export(options: argparse.Namespace) -> Iterator[Line]:
     """The file gets its name only when it is complete and fsynced."""
     path = os.path.realpath(options.file)
-    if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
-        raise Failure(f"{options.file} exists. --replace overwrites a regular file")
+    _require_free(options, path)
     directory, name = os.path.split(path)
     temporary = ""
     try:
@@ -174,6 +173,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
                 summary = yield from export(server, file)
                 file.flush()
                 os.fsync(descriptor)
+            _require_free(options, path)  # Redis or another export may have created it
         with explained(f"{options.file} is either unchanged or complete. Run the export again"):
             os.replace(temporary, path)
             sync_directory(directory)
@@ -182,6 +182,11 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
             os.unlink(temporary)
         raise
     yield summary
+
+
+def _require_free(options: argparse.Namespace, path: str) -> None:
+    if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
+        raise Failure(f"{options.file} exists. --replace overwrites a regular file")
 
 
 @contextmanager
