@@ -12,7 +12,7 @@ import trio
 from meridian_resp.keyspace.system_records import announce_loss, has_only_partitions, recount
 from storage import StorageError, StorageOptions
 from storage.engine import Engine
-from storage.filenames import FileKind, parse_name, table_name
+from storage.filenames import CURRENT, FileKind, parse_name, table_name
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from tools.ctl.commands import add_command, add_group
@@ -103,6 +103,8 @@ def run_repair(options: argparse.Namespace) -> Iterator[Line]:
     if parsed is None or parsed[0] is not FileKind.TABLE:
         raise Failure(f"{options.file}: not the name of a table, such as table_0000000012.sst")
     files = open_directory(directory or ".")
+    if not files.exists(CURRENT):  # the engine would create one
+        raise Failure(f"{files.directory} is not a data directory: it has no file {CURRENT}")
     yield from trio.run(_repair, files.directory, parsed[1], options)
 
 

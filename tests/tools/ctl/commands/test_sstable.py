@@ -128,3 +128,13 @@ def test_sound_tables_need_no_repair(tmp_path: Path, capsys: pytest.CaptureFixtu
     newest = max(tmp_path.glob("*.sst"))
     assert main(["sstable", "repair", "--accept-loss", "keep-older", str(newest)]) == 0
     assert "all records can be read" in capsys.readouterr().out
+
+
+def test_a_repair_creates_no_data_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A server would take it for its own, and miss a backup or the workers' data beside it."""
+    (tmp_path / "worker-1").mkdir()
+    assert main(["sstable", "repair", str(tmp_path / TABLE)]) == 1
+    assert [path.name for path in tmp_path.iterdir()] == ["worker-1"]
+    assert "is not a data directory" in capsys.readouterr().err
