@@ -13,6 +13,7 @@ import msgspec
 
 from meridian_resp.keyspace.kinds import Kind
 from storage.errors import CorruptionError
+from storage.group_state import key_ranges
 from storage.keys import SYSTEM_PREFIX, is_metadata_key, keyspace_id_of, system_key
 from storage.records import (
     Record,
@@ -25,6 +26,7 @@ from storage.records import (
 )
 
 if TYPE_CHECKING:
+    from storage.group_log import GroupLog
     from storage.store import Store
 
 COUNTS_KEY: Final = system_key("counts")
@@ -160,13 +162,13 @@ def announce_loss(store: Store) -> None:
 
 
 def is_uncounted(store: Store) -> bool:
-    """Returns whether the last `announce_loss` still needs its `recount`."""
+    """Returns whether the keys must still be counted after the last `announce_loss`."""
     record = store.get(UNCOUNTED_KEY)
-    return record is not None and decode_number(record) != 0 and not has_only_partitions(store)
+    return record is not None and decode_number(record) != 0
 
 
 def has_only_partitions(store: Store) -> bool:
-    """Returns whether all keys belong to a cluster, so that `recount` must not count them."""
+    """Returns whether all keys belong to a cluster, and need `recount_partitions`."""
     record = store.get(COUNTS_KEY)
     return store.group_logs.is_used and not (record and decode_counts(record))
 
@@ -194,6 +196,32 @@ def recount(store: Store) -> int:
     batch.put(COUNTS_KEY, encode_counts(version, counts))
     store.commit(batch)
     return sum(keys for keys, _ in counts.values())
+
+
+def recount_partitions(store: Store) -> None:
+    """Marks the counts that are too low as estimates, which the leader of a partition corrects.
+
+    SCAN and FLUSHALL skip a partition whose count is 0. A count that is too high stays, because
+    the correction goes to all replicas, and the others may still have the lost keys. The marks
+    are not durable yet, so the keys count as uncounted until a later start needs no new mark.
+    """
+    logs = store.group_logs.logs.values()
+    low = [log for log in logs if not log.is_estimate and _keys_of(log, store) > log.counts.keys]
+    for log in low:
+        log.is_estimate = True
+    if not low:
+        batch, version = WriteBatch(), max([log.version for log in logs], default=0)
+        batch.put(UNCOUNTED_KEY, encode_number(version, 0))
+        store.commit(batch)
+
+
+def _keys_of(log: GroupLog, store: Store) -> int:
+    keyspace = log.counts.keyspace
+    return sum(
+        not is_tombstone(record) and is_metadata_key(key) and keyspace_id_of(key) == keyspace
+        for part in key_ranges(log.slots)
+        for key, record in store.scan(part.start, part.end)
+    )
 
 
 def _payload(record: bytes, size: int) -> bytes:

@@ -21,7 +21,12 @@ from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.component_options import CHANGEABLE_STORAGE_OPTIONS, storage_options
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.keyspace import Keyspace
-from meridian_resp.keyspace.system_records import is_uncounted, recount
+from meridian_resp.keyspace.system_records import (
+    has_only_partitions,
+    is_uncounted,
+    recount,
+    recount_partitions,
+)
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.routing.forward_execution import ForwardExecution
 from meridian_resp.routing.publications import PUBLICATION_BYTES_MAX
@@ -96,9 +101,9 @@ def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
             not configured.
     """
     if is_uncounted(engine.store):
-        logger.warning("Counting the keys, because `sstable repair` has not done so")
+        logger.warning("Counting the keys, because the loss of a table was accepted")
         try:
-            recount(engine.store)
+            (recount_partitions if has_only_partitions(engine.store) else recount)(engine.store)
         except StorageError as error:
             logger.error("The counts of keys may be wrong until the next start: %s", error)
     keyspace = Keyspace(

@@ -129,13 +129,11 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
         found_line = Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful})
-        keep_doubtful = options.accept_loss == KEEP_OLDER
-        if has_only_partitions(engine.store):
-            await tables.accept_loss(number, keep_doubtful=keep_doubtful)
-            return [found_line, Line("the loss was accepted", {"keys": None})]
         announce_loss(engine.store)
         await engine.sync()
-        await tables.accept_loss(number, keep_doubtful=keep_doubtful)
+        await tables.accept_loss(number, keep_doubtful=options.accept_loss == KEEP_OLDER)
+        if has_only_partitions(engine.store):  # the node counts them when it starts
+            return [found_line, Line("the loss was accepted", {"keys": None})]
         try:
             keys = recount(engine.store)
         except StorageError as error:

@@ -77,6 +77,24 @@ def test_a_cluster_node_starts_afterwards(tmp_path: Path) -> None:
         wait_until(lambda: node.ask("GET flushed") == b"2", 60, "the key is served")
 
 
+def test_keys_that_are_back_in_a_partition_are_counted(tmp_path: Path) -> None:
+    """SCAN and FLUSHALL skip a partition whose count is 0."""
+    with cluster_of(tmp_path, 1, options=("--cluster-bootstrap", "yes")) as (node,):
+        wait_until(lambda: node.ask("SET back 1") == b"+OK", 60, "the cluster is formed")
+        assert node.ask("SAVE", "DEL back", "SAVE") == b"+OK"
+        node.stop()
+        (table := max(node.directory.glob("*.sst"))).unlink()
+        assert accept_loss(table) == 0
+        node.start()
+        wait_until(lambda: node.ask("GET back") == b"1", 60, "the key is served")
+        assert node.ask("RANDOMKEY") == b"back"
+        wait_until(lambda: node.ask("DBSIZE") == b":1", 60, "the key is counted")
+        for is_counting in (True, False):
+            node.stop()
+            node.start()
+            assert any("Counting the keys" in text for text in node.server.log) == is_counting
+
+
 @pytest.mark.usefixtures("interrupted")
 def test_an_interrupted_repair_hides_neither_keys_nor_the_loss(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
