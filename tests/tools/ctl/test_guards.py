@@ -1,0 +1,193 @@
+"""The checks and fsyncs of the data tools that matter only if something else goes wrong."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import redis
+
+from meridian_resp.transfer.psync import LinkError
+from storage.keys import metadata_key
+from tests.tools.ctl.commands.test_wal import add_segments
+from tests.tools.ctl.transfers import ctl, url_of
+from tools.connection import Connection, Request
+from tools.ctl.__main__ import main
+from tools.ctl.backup.files import read_manifest
+from tools.ctl.transfer.source import connect_source, latest_offset, parse_url
+
+Capture = pytest.CaptureFixture[str]
+Patch = pytest.MonkeyPatch
+
+
+@pytest.fixture
+def disk(tmp_path: Path, monkeypatch: Patch) -> list[str]:
+    """The paths below `tmp_path` that the tool has fsynced, and its renames."""
+    events: list[str] = []
+    fsync, rename = os.fsync, os.rename
+
+    def syncing(descriptor: int) -> None:
+        path = os.path.relpath(os.readlink(f"/proc/self/fd/{descriptor}"), tmp_path)
+        events.append(re.sub(r"\.rdb\.\w+", ".rdb", path))
+        fsync(descriptor)
+
+    def renaming(source: str, target: str) -> None:
+        events.append("rename")
+        rename(source, target)
+
+    monkeypatch.setattr(os, "fsync", syncing)
+    monkeypatch.setattr(os, "rename", renaming)
+    monkeypatch.setattr(os, "replace", renaming)
+    return events
+
+
+def intercept(monkeypatch: Patch, change: Callable[[Request, Any], Any]) -> None:
+    """Passes each request of the tool with its reply to a function, which returns the reply."""
+    pipeline = Connection.pipeline
+
+    def changing(self: Connection, requests: Sequence[Request]) -> Iterator[Any]:
+        return map(change, requests, pipeline(self, requests))
+
+    monkeypatch.setattr(Connection, "pipeline", changing)
+
+
+def test_a_backup_gets_its_manifest_when_all_else_is_durable(
+    single: redis.Redis, tmp_path: Path, disk: list[str]
+) -> None:
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    assert disk == [".", "b/slot_00000.part", "b/backup.manifest.partial", "b", "rename", "b"]
+
+
+def test_an_export_is_durable(single: redis.Redis, tmp_path: Path, disk: list[str]) -> None:
+    assert ctl(single, "export", tmp_path / "dump.rdb") == 0
+    assert disk == ["dump.rdb.partial", "rename", "."]
+
+
+def test_a_recovered_directory_is_durable(tmp_path: Path, disk: list[str]) -> None:
+    add_segments(tmp_path / "data", 1, key=metadata_key(0, b"a"))
+    assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(tmp_path / "data")]) == 0
+    assert disk[-3:] == ["new.unfinished", "rename", "."]
+
+
+@pytest.mark.parametrize("name", ["new", "new.unfinished"])
+def test_a_recovery_leaves_the_files_of_another_run(
+    tmp_path: Path, name: str, capsys: Capture
+) -> None:
+    add_segments(tmp_path / "data", 1, key=metadata_key(0, b"a"))
+    (tmp_path / name).mkdir()
+    assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(tmp_path / "data")]) == 1
+    assert f"{name} exists;" in capsys.readouterr().err
+    assert list((tmp_path / name).iterdir()) == []
+
+
+def test_the_levels_of_a_backup_and_a_restore(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    """A deposed leader must open no backup, and restored keys must be fsynced."""
+    sent: list[Request] = []
+    intercept(monkeypatch, lambda request, answer: sent.append(request) or answer)
+    single.set("key", 1)
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    assert [one[:2] for one in sent if "BACKUP-OPEN" in one] == [("CONSISTENCY", "QUORUM")]
+    assert ctl(single, "restore", "--replace", tmp_path / "b") == 0
+    first = next(at for at, one in enumerate(sent) if b"RESTORE-KEY" in one)
+    assert ("CONSISTENCY", "LINEARIZABLE") in sent[:first]
+
+
+def test_a_block_that_is_damaged_on_its_way_is_read_again(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    values = [b"broken"]
+
+    def damage_once(request: Request, answer: Any) -> Any:
+        if "BACKUP-READ" in request and values:
+            answer[2] = answer[2].replace(b"intact", values.pop())
+        return answer
+
+    intercept(monkeypatch, damage_once)
+    single.set("key", "intact")
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    assert ctl(single, "restore", "--replace", tmp_path / "b") == 0
+    assert (single.get("key"), values) == (b"intact", [])
+
+
+def open_as(monkeypatch: Patch, *parts: tuple[str, int, int]) -> None:
+    """Gives the replies to BACKUP-OPEN these cluster ids, first slots and last slots."""
+    left = list(parts)
+
+    def change(request: Request, answer: Any) -> Any:
+        if "BACKUP-OPEN" not in request:
+            return answer
+        cluster, *slots = left.pop(0)
+        changes = {"cluster": cluster, "slots": [slots]}
+        return msgspec.json.encode(msgspec.json.decode(answer) | changes)
+
+    intercept(monkeypatch, change)
+
+
+def test_a_backup_never_joins_the_parts_of_two_clusters(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch, capsys: Capture
+) -> None:
+    open_as(monkeypatch, ("one", 0, 99), ("other", 100, 16383))
+    assert ctl(single, "backup", tmp_path / "b") == 1
+    assert "belongs to another server or cluster" in capsys.readouterr().err
+
+
+def test_a_part_with_slots_that_are_saved_already_is_opened_again(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    open_as(monkeypatch, ("one", 0, 99), ("one", 0, 16383), ("one", 100, 16383))
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    parts = read_manifest(str(tmp_path / "b")).parts
+    assert [part.slots for part in parts] == [((0, 99),), ((100, 16383),)]
+
+
+@pytest.fixture
+def evicting(single: redis.Redis) -> Iterator[Callable[[], object]]:
+    yield lambda: single.config_set("maxmemory", "2mb", "maxmemory-policy", "allkeys-lru")
+    single.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+
+
+def test_evictions_fail_a_restore(
+    single: redis.Redis, evicting: Callable[[], object], tmp_path: Path, capsys: Capture
+) -> None:
+    single.mset({f"key{n}": bytes(100_000) for n in range(60)})
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    single.flushall()
+    evicting()
+    assert ctl(single, "restore", tmp_path / "b") == 1
+    assert "the server has evicted" in capsys.readouterr().err
+
+
+def test_a_server_that_evicts_does_not_follow(
+    single: redis.Redis, evicting: Callable[[], object], capsys: Capture
+) -> None:
+    evicting()
+    assert ctl(single, "import", "--follow", "redis://127.0.0.1:1") == 1
+    assert "may evict keys" in capsys.readouterr().err
+
+
+def test_an_index_is_replaced_only_on_request(
+    single: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    single.execute_command("FT.CREATE books SCHEMA title TEXT")
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    assert ctl(single, "restore", tmp_path / "b") == 1
+    assert "already has indexes" in capsys.readouterr().err
+
+
+def test_the_offset_of_another_stream_does_not_end_following(old: redis.Redis) -> None:
+    source = connect_source(parse_url(url_of(old)))
+    try:
+        source.request()
+        assert latest_offset(source) >= source.offset
+        old.execute_command("DEBUG CHANGE-REPL-ID")
+        with pytest.raises(LinkError, match="restarted or changed its role"):
+            latest_offset(source)
+    finally:
+        source.close()
