@@ -153,7 +153,7 @@ def announce_loss(store: Store) -> None:
     Only this batch begins with the counts, so point-in-time recovery can recognize it.
     """
     counts = store.get(COUNTS_KEY) or encode_counts(0, {})
-    version, batch = version_of(counts), WriteBatch()
+    version, batch = version_of(store.get(CLOCK_KEY) or counts), WriteBatch()
     batch.put(COUNTS_KEY, counts)
     batch.put(UNCOUNTED_KEY, encode_number(version, 1))
     if store.get(POSITION_KEY) is not None:  # a replica needs a snapshot to get the keys back

@@ -108,6 +108,9 @@ def test_an_interrupted_repair_hides_neither_keys_nor_the_loss(
     assert main(restore) == 1
     assert "the loss of a table was accepted" in capsys.readouterr().err
     assert keys_of(data) == (1, [b"back"])
+    write_tables(data, "SET later 1")
+    with running(data) as server:
+        assert not any("Counting the keys" in text for text in server.log)
 
 
 def test_keys_are_counted_when_another_damaged_table_is_back(
