@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 
 from cluster.identity import NodeId
 from cluster.raft import Role
+from cluster.replication.copies import is_abandoned
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.link import Link
@@ -73,11 +74,27 @@ def _is_frozen(state: NodeState) -> bool:
     """
     if state.layout is None or not state.layout.orphans:
         return False
+    if any(_awaits_split(state, state.layout, group) for group in state.copies.values()):
+        return False
     store = state.store
     if store.synced_offset < max(state.frozen_offset, store.reshaped_offset):
         store.request_sync()
         return False
     return not (state.dropping or any(state.groups[n].target.is_frozen for n in state.installing))
+
+
+def _awaits_split(state: NodeState, layout: Layout, group: Group) -> bool:
+    """Whether a group that does not fail over may still make a copy of an orphan here.
+
+    A failover would take the orphan out of the group's log, and discard the rest. But the group
+    may need that log to elect a leader, and it may be the last one.
+    """
+    if group.target.is_frozen or is_abandoned(state, group):
+        return False
+    if group.leader is not None and group in state.needing and not group.can_catch_up:
+        return False  # a snapshot will replace the log, but only after the failover
+    parts = [SlotSet(p.slots) for split in group.log.waiting_splits() for p in split.parts[1:]]
+    return any(slots & layout.partitions[n].slots for slots in parts for n in layout.orphans)
 
 
 def _report_copies(state: NodeState) -> Iterator[CopyReport]:

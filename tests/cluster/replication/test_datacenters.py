@@ -326,6 +326,83 @@ def test_the_last_voter_of_a_part_keeps_it_when_a_failover_takes_other_slots_of_
     assert script.values(2) == [{b"k": b"1"}]
 
 
+def lose_a_part_whose_split_waits(holder: str, make_disk: type[Disk] = Disk) -> Script:
+    """Loses all voters of partition 2. Only C, the last voter of its parent, and E remain.
+
+    Args:
+        holder: has the split in its log, but does not know that it is committed.
+    """
+    first = datacenter_map({"dc1": "ABCD", "dc2": "E"}, ["ABCE"])
+    script = Script(maps=DatacenterMaps(first), power="many", make_disk=make_disk)
+    script.write(b"1")
+    assert script.is_healed()
+    script.stop("E" if holder == "C" else "C")
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: bool(script.stores[holder].logs[1].waiting_splits()))
+    script.stop(holder)
+    script.write(b"2", group=2)
+    script.maps.move(2, "ABD")
+    assert script.run_ticks(
+        until=lambda: script.maps.do_duties({}) or "D" in script.maps.newest.partitions[2].voters
+    )
+    for name in "ABD":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.names, script.checkers.ignored = "CE", "ABD"
+    assert script.maps.apply(AcceptLoss(tuple("ABD"), script.maps.newest.epoch))
+    script.start("C")
+    script.start("E")
+    return script
+
+
+@pytest.mark.parametrize("make_disk", [Disk, EngineDisk])
+@pytest.mark.parametrize("holder", ["C", "E"])
+def test_the_failover_of_a_part_leaves_the_log_that_its_parent_needs(
+    holder: str, make_disk: type[Disk]
+) -> None:
+    script = lose_a_part_whose_split_waits(holder, make_disk)
+    assert script.run_ticks(until=lambda: script.maps.do_duties(reports_of(script.processes)))
+    script.write(b"3")
+    assert script.is_healed()
+    (upper,) = [n for n, p in script.maps.newest.partitions.items() if 7 in p.slots]
+    assert script.values(upper)[0] == {b"k": b"1"}
+
+
+@pytest.mark.parametrize("is_parent_moved", [False, True])
+def test_the_failover_of_a_part_does_not_wait_for_a_split_that_is_never_applied(
+    is_parent_moved: bool,
+) -> None:
+    first = datacenter_map({"dc1": "ABCDFG", "dc2": "EH"}, ["ABCE"])
+    script = Script(maps=DatacenterMaps(first), power="many")
+
+    def run_duties() -> bool:
+        return script.maps.do_duties(reports_of(script.processes))
+
+    script.write(b"1")
+    assert script.is_healed()
+    script.maps.split(1)
+    assert script.run_ticks(until=lambda: bool(script.stores["E"].logs[1].waiting_splits()))
+    script.stop("E")
+    script.write(b"2", group=2)
+    script.write(b"low", key=b"l")
+    script.maps.move(2, "DFG")
+    script.maps.move(1, "H" if is_parent_moved else "E")
+    script.run_ticks(until=run_duties, seconds=2)
+    assert set(script.maps.newest.partitions[2].voters) == set("DFG")
+    for name in "ABC":
+        script.trim(name, "")
+    for name in "DFG":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.names, script.checkers.ignored = "ABCEH", "DFG"
+    assert script.maps.apply(AcceptLoss(tuple("DFG"), script.maps.newest.epoch))
+    script.start("E")
+    assert script.run_ticks(until=run_duties)
+    assert script.run_ticks(until=lambda: not (run_duties() or script.find_difference()))
+    assert script.values(1)[0] == {b"l": b"low"}
+    assert script.values(3)[0] == {b"k": b"1"}
+
+
 def test_a_partition_without_any_copy_becomes_empty() -> None:
     script = Datacenters("")
     script.fail_over(may_empty="4-7")
