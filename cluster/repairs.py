@@ -112,10 +112,9 @@ class Repairs:
                 self._mark(group, "cannot be read completely")
 
     def _mark_different(self, group: Group) -> None:
-        if not group.is_damaged:
-            self._state.set_different(group, True)
-            why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
-            self._mark(group, why)
+        self._state.set_different(group, True)
+        why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
+        self._mark(group, why)
 
     def _mark(self, group: Group, why: str) -> None:
         if not group.is_damaged:

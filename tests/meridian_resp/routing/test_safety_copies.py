@@ -29,12 +29,13 @@ from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow
-from tests.meridian_resp.routing.test_repair import compare
+from tests.meridian_resp.routing.test_repair import compare, damage_block, wait_until
 from tests.sim.replication.maps import Maps
 from tests.storage.test_engine import running, versions
 
 UNFLUSHED = f"{{{TAG}}}unflushed"
 STORED = {*MANY, UNFLUSHED}
+UNSHARED = f"{{{KEYS[1]}}}unshared"
 LATER = [f"{{{key}}}later" for key in KEYS.values()]
 Backups = dict[int, tuple[CrashableFileSystem, dict[int, JournalRecord], int]]
 
@@ -560,6 +561,35 @@ async def test_a_copy_that_differs_is_not_replaced_until_it_is_saved(
         await trio.sleep(20)
         assert KEYS[3] not in keys_of(servers[3].engine)
         assert len(files.subdirectories) == 1
+
+
+async def test_a_copy_that_was_unreadable_for_a_while_and_differs_is_saved(
+    autojump_clock: Clock,
+) -> None:
+    async with joined() as servers:
+        undo = await damage_block(autojump_clock, servers)
+        snapshots, may_receive = servers[1].engine.snapshots, trio.Event()
+        receive = snapshots.receive
+
+        async def receive_later(offered: PartitionSnapshot) -> PartitionSnapshot:
+            await may_receive.wait()
+            return await receive(offered)
+
+        snapshots.receive = receive_later
+        assert "is damaged" in await servers.ask(1, f"GET {KEYS[1]}")
+        await wait_until(autojump_clock, lambda: may_receive.statistics().tasks_waiting)
+        undo()
+        engine = servers[1].engine
+        key = metadata_key(engine.groups.logs[1].counts.keyspace, UNSHARED.encode())
+        engine.store.apply([(key, encode_string(1, b"1"))], 1)
+        await servers.ask(1, "SAVE")
+        assert await compare(servers) == {"equal": 2, "wrong": 1}
+        await trio.sleep(1)
+        may_receive.set()
+        await wait_until(autojump_clock, lambda: UNSHARED not in keys_of(engine))
+        (copy,) = servers[1].files.subdirectories.values()
+        async with running(copy.crash_clone(Random(0), "dropped")) as saved:
+            assert UNSHARED in keys_of(saved)
 
 
 async def differ_without_room(servers: JoinedServers, autojump_clock: Clock) -> Maps:
