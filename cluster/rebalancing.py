@@ -54,8 +54,8 @@ class Rebalancing:
         self._is_proposing = False
         #: Epoch and live members for which there was nothing to do.
         self._idle_for: tuple[int, frozenset[NodeId]] | None = None
-        #: `_members.since` at the last plan.
-        self._planned_for: float | None = None
+        #: `_members.since` and the numbers of remote copies at the last plan.
+        self._planned_for: tuple[float, Mapping[str, int]] | None = None
 
     def check_soon(self) -> None:
         """Must be called after every change of the membership table or of the map."""
@@ -176,9 +176,10 @@ class Rebalancing:
         if len(set(endpoints)) < len(endpoints):
             return None  # a member is about to be declared dead, and will be replaced
         # Each finished move makes a new map, and planning for all of them would be wasted.
-        if current.has_moves and self._planned_for == self._members.since:
+        basis = self._members.since, current.copies
+        if current.has_moves and self._planned_for == basis:
             return None
-        self._planned_for = self._members.since
+        self._planned_for = basis
         plan = make_cluster_plan(current, live)
         if plan.is_empty:
             return None

@@ -252,6 +252,26 @@ def test_a_dead_remote_node_and_one_that_changed_its_datacenter_do_not_block_pla
     assert all(partition.replicas("dc2") for partition in map_of(asked).partitions.values())
 
 
+def test_a_move_that_waits_for_a_dead_node_does_not_hold_up_more_remote_copies() -> None:
+    world = with_datacenters(4, 2, copies=1)
+    asked, _, drained, dead, *_ = world.machines
+    assert drained.node is not None
+    world.must(asked, SetSetting("auto-rebalance", "no"))
+    world.must(asked, SetMemberState(drained.node, MemberState.DRAINING))
+    world.world.crash(dead, "kept")
+    world.must(asked, make_cluster_plan(map_of(asked), map_of(asked).members).command)
+    world.run(30.0)
+    late = world.world.add(world.options, metadata=NodeMetadata(datacenter="dc3"))
+    world.meet(late)
+    world.must(asked, SetSetting("auto-rebalance", "yes"))
+    world.run(30.0)
+    assert map_of(asked).has_moves
+    world.must(asked, SetCopies("dc2", 2))
+    world.run(30.0)
+    current = map_of(asked)
+    assert {len(current.remote_of(p.target)) for p in current.partitions.values()} == {2}
+
+
 def test_reports_are_collected_without_a_member_that_does_not_reply() -> None:
     world = CalmWorld(3)
     world.meet()
