@@ -37,6 +37,7 @@ from cluster.metadata.values import (
 )
 from cluster.placement.keeping import keeping_copies, repairs
 from cluster.placement.planner import partitions_wanted
+from cluster.placement.substitutes import Substitutes
 from cluster.reports import CopiesReport, NodeReport
 from cluster.slots import SLOT_COUNT, SlotSet
 
@@ -86,7 +87,9 @@ def make_cluster_plan(
     changes, waiting, short = [], {}, {}
     awaited: set[NodeId] = set()
     too_small: set[str] = set()
-    for number, spread in spread_partitions(current, takers, old=old, pinned=pinned).items():
+    spreads = spread_partitions(current, takers, old=old, pinned=pinned)
+    substitutes = Substitutes(current, takers, live, spreads.values())
+    for number, spread in spreads.items():
         if spread == old[number] or (away_from and away_from not in nodes_in(old[number])):
             continue
         if (new := keeping_copies(current, old[number], spread)) is None:
@@ -99,6 +102,8 @@ def make_cluster_plan(
         awaited |= down
         if not down:
             changes.append(PlannedChange(number, new))
+        elif (other := substitutes.find(old[number], new, down)) is not None:
+            changes.append(PlannedChange(number, other))
         elif down <= set(current.remote_of(new)):
             if (possible := _without_remote_moves(current, old[number], new)) is None:
                 waiting[number] = old[number]

@@ -233,3 +233,23 @@ def test_a_drain_waits_for_the_only_other_node_of_its_rack() -> None:
     current = planned_without(run(in_racks("aabbcc"), drain(0)), 1)
     for partition in current.partitions.values():
         assert sorted(current.members[node].rack for node in partition.voters) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("racks", ["aaaaa", "aaabbbccc"])
+def test_a_drain_does_not_wait_for_a_node_that_is_down(racks: str) -> None:
+    before = in_racks(racks)
+    current = planned_without(run(before, drain(0)), 1)
+    assert not current.partitions_with(node_id(0))
+    assert len(current.partitions_with(node_id(1))) <= len(before.partitions_with(node_id(1)))
+    for partition in current.partitions.values():
+        assert len(partition.voters) == 3
+        assert {current.members[node].rack for node in partition.voters} == set(racks)
+
+
+@pytest.mark.parametrize("copies", [0, 1, 2])
+def test_a_remote_drain_does_not_wait_for_a_node_that_is_down(copies: int) -> None:
+    before = settled(cluster_with(*["dc2"] * 5), c.SetCopies("dc2", copies))
+    current = planned_without(run(before, drain(3)), 4)
+    current = run(current, c.DropCopies(tuple(current.partitions), current.epoch))
+    assert not current.partitions_with(node_id(3))
+    assert remote_counts(current) == {copies}
