@@ -330,13 +330,14 @@ def lose_a_part_whose_split_waits(holder: str, make_disk: type[Disk] = Disk) -> 
     """Loses all voters of partition 2. Only C, the last voter of its parent, and E remain.
 
     Args:
-        holder: has the split in its log, but does not know that it is committed.
+        holder: alone has the last write and the split, but does not know that it is committed.
     """
     first = datacenter_map({"dc1": "ABCD", "dc2": "E"}, ["ABCE"])
     script = Script(maps=DatacenterMaps(first), power="many", make_disk=make_disk)
     script.write(b"1")
     assert script.is_healed()
     script.stop("E" if holder == "C" else "C")
+    assert script.is_answered(script.send("A", "SET", b"l", b"low", slot=4))
     script.maps.split(1)
     assert script.run_ticks(until=lambda: bool(script.stores[holder].logs[1].waiting_splits()))
     script.stop(holder)
@@ -362,8 +363,8 @@ def test_the_failover_of_a_part_leaves_the_log_that_its_parent_needs(
 ) -> None:
     script = lose_a_part_whose_split_waits(holder, make_disk)
     assert script.run_ticks(until=lambda: script.maps.do_duties(reports_of(script.processes)))
-    script.write(b"3")
     assert script.is_healed()
+    assert script.values(1)[0] == {b"l": b"low"}
     (upper,) = [n for n, p in script.maps.newest.partitions.items() if 7 in p.slots]
     assert script.values(upper)[0] == {b"k": b"1"}
 

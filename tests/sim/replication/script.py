@@ -154,12 +154,15 @@ class Script(World):
         assert self.is_healed()
         return self.processes[name]
 
-    def send(self, name: str, *command: object, group: int = 1, need: int = 0) -> Operation:
+    def send(
+        self, name: str, *command: object, group: int = 1, need: int = 0, slot: int | None = None
+    ) -> Operation:
         """Give a command to a node, under the term that the node knows."""
         operation = Operation(next(self._clients), command, self.now)
         term = self.processes[name].core.groups[group].term
         floor = self.checkers.acknowledged[group][0]
-        slot = max(self.processes[name].core.groups[group].slots)  # a split takes it away
+        if slot is None:
+            slot = max(self.processes[name].core.groups[group].slots)  # a split takes it away
         request = Request(operation, slot, group, term, need, self.now, floor)
         self.clients.send(0, request, self.now)
         self.processes[name].requests.append(request)
