@@ -549,6 +549,28 @@ def test_a_newer_backup_does_not_follow_an_older_one() -> None:
     assert sum("does not follow" in line for line in lines) == 1
 
 
+def test_a_node_with_a_newer_map_logs_once_that_it_does_not_follow() -> None:
+    world = formed(is_stop_expected=True)
+    behind = follower_of(world)
+    others = [machine for machine in world.machines if machine is not behind]
+    nodes = tuple(machine.node for machine in others)
+    world.world.crash(behind, "kept")
+    for number in range(5):
+        world.must(others[0], SetSetting("color", str(number)))
+    world.run(1.0)
+    for machine in others:
+        world.world.crash(machine, "kept")
+    world.world.start(behind)
+    world.run(30.0)
+    world.must(behind, AcceptOldCopies(nodes))
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    world.world.start(others[0])
+    world.run(60.0)
+    assert map_of(others[0]).cluster != map_of(behind).cluster
+    assert sum("does not follow it" in line for line in lines) == 1
+
+
 def test_several_copies_are_accepted_only_for_nodes_that_are_down() -> None:
     world = formed()
     nodes = tuple(machine.node for machine in world.machines[1:])
