@@ -18,6 +18,7 @@ import trio
 
 from cluster.slots import SLOT_COUNT, SlotSet
 from meridian_resp import __version__
+from meridian_resp.commands.access_checks import refuse_request
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.workers import (
     SOCKETS_VARIABLE,
@@ -326,6 +327,8 @@ class Worker:
         context.enter(self._session if call is None else call.session)
         runnable = self._node.runnables.by_full_name[run.name]
         try:
+            if run.is_change and run.is_first:
+                self._require_permission(run, call)
             if run.name == "dbsize" and self._state is State.LISTENING:
                 raise CommandError("CLUSTERDOWN Not all keys are served yet")
             outcome = runnable.spec.handler(context, run.arguments)
@@ -343,6 +346,16 @@ class Worker:
         if run.name == "dbsize" or (run.name == "info" and KEYSPACE_TITLE.encode() in reply):
             return self._with_slots(run, reply)
         return Result(run.call, reply, settings)
+
+    def _require_permission(self, run: Run, call: _Call | None) -> None:
+        """A change waits for earlier ones, which may have deleted or restricted its user."""
+        if call is None or call.session.is_gone:
+            raise CommandError("ERR The client was disconnected")
+        session, spec = call.session, self._node.runnables.by_full_name[run.name].spec
+        if session.permissions and (
+            refusal := refuse_request(self._node.context, session, spec, run.arguments)
+        ):
+            raise CommandError(refusal)
 
     def _with_slots(self, run: Run, reply: bytes) -> Result:
         assert self._node.serving is not None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -235,6 +236,36 @@ def test_users_change_on_all_workers(shared: Server, pair: Pair) -> None:
         assert one.ask("AUTH ann pw") == other.ask("AUTH ann pw") == b"+OK"
         assert one.ask("ACL DELUSER ann") == b":1"
         assert one.read(1) == other.read(1) == b""
+
+
+@pytest.mark.parametrize("revocation", ["DELUSER eve", "SETUSER eve -acl"])
+def test_a_change_that_waits_for_its_turn_cannot_undo_a_revocation(
+    shared: Server, revocation: str
+) -> None:
+    granting = "ACL SETUSER eve on >pw +@all"
+    with shared.wire(1) as earlier, shared.wire(1) as operator, shared.wire(1) as eve:
+        assert operator.ask(granting) == eve.ask("AUTH eve pw") == b"+OK"
+        with shared.client(1) as first, shared.client(2) as second:
+            os.kill(stopped := second.info()["process_id"], signal.SIGSTOP)
+            try:
+                changes = "CONFIG SET timeout 0", f"ACL {revocation}", granting
+                for wire, change in zip((earlier, operator, eve), changes, strict=True):
+                    wire.send(change)
+                    assert all(first.ping() for _ in range(20))  # meanwhile it passes it on
+            finally:
+                os.kill(stopped, signal.SIGCONT)
+            assert operator.reply() in (b"+OK", b":1")
+            assert operator.ask("CONFIG SET timeout 0") == b"+OK"  # it follows the change of eve
+            for client in (first, second):
+                assert not any(re.match("user eve .*@all$", user) for user in client.acl_list())
+
+
+def test_a_change_runs_although_its_client_has_left(shared: Server) -> None:
+    with shared.wire(1) as wire:
+        wire.send("PING")
+        wire.send("ACL SETUSER left")
+    with shared.client(2) as client:
+        wait_until(lambda: "left" in client.acl_users(), PATIENCE_S, "the change")
 
 
 def test_clients_of_other_workers_can_be_controlled(shared: Server, pair: Pair) -> None:
