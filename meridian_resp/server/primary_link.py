@@ -233,7 +233,7 @@ class PrimaryLink:
 
     def _tell_conditions(self) -> None:
         state, settings = None if self._link is None else self._link.state, self._settings
-        # It stays set until the next snapshot, because a blocked command may write much later.
+        # It stays set until a snapshot without blocked clients, because they may write much later.
         self._numbered.takes_own_writes |= not settings.replica_read_only
         self._conditions.set_replica(
             is_replica=state is not None,
@@ -434,7 +434,10 @@ class PrimaryLink:
                 source.history, source.offset, reader.stream_database, reader.is_redis_8
             )
             await self._replaying.install(libraries, position, reader.indexes)
-            self._numbered.takes_own_writes = not settings.replica_read_only
+            if settings.replica_read_only and not any(
+                session.is_blocked for session in self._context.server.sessions()
+            ):
+                self._numbered.takes_own_writes = False
             self._context.keyspace.state.had_unlogged_fields = False
         finally:
             self._replaying.end_load()
