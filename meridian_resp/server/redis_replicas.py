@@ -295,6 +295,7 @@ class RedisReplicas:
         self._is_streaming, self._reactor.commit_keyspace = False, self._keyspace.commit
         self._stream.stop()
         self._followers, self._left_at_s, self._awaited_until_s = [], None, 0.0
+        self._written_offset = 0  # the file of any later replica has these writes
         self.history.rename(self._new_identifier())
         self.history.clear(self.offset)
 

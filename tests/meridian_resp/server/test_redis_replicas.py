@@ -458,3 +458,17 @@ async def test_a_server_that_cannot_flush_sends_each_write_once(
     await client.ask("APPEND late x")
     assert b"member" in replica.file and b"early" in replica.file
     assert await replica.commands() == ["APPEND late x"]
+
+
+async def test_wait_does_not_use_an_offset_of_a_former_stream(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client, replicas = connect(server), server.node.redis_replicas
+    await attach(server, "PSYNC ? -1")
+    await client.ask(request("SET", "k", bytes(1000)))
+    replicas.step_down()
+    replicas.history.clear(100)  # as after the snapshot of another primary
+    assert await client.ask("SET k 1", "WAIT 1 0") == b"+OK\r\n"
+    replica = await attach(server, "PSYNC ? -1")
+    await replica.ask("REPLCONF ACK 100")
+    assert await client.take() == b":1\r\n"
