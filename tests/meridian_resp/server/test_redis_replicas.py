@@ -18,7 +18,7 @@ from meridian_resp.transfer.payloads import write_payload
 from meridian_resp.transfer.propagation import REWRITES
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 from storage.records import WriteBatch, encode_tombstone
-from tests.harness.failing_files import FailWhile
+from tests.harness.failing_files import FailWhile, fail_at
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
 
 if TYPE_CHECKING:
@@ -472,3 +472,42 @@ async def test_wait_does_not_use_an_offset_of_a_former_stream(
     replica = await attach(server, "PSYNC ? -1")
     await replica.ask("REPLCONF ACK 100")
     assert await client.take() == b":1\r\n"
+
+
+async def test_wait_does_not_count_a_replica_that_is_loading_its_file(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client = connect(server)
+    await client.ask("SET k 1")
+    replica = await attach(server, "PSYNC ? -1")
+    await replica.ask("REPLCONF ACK 0")
+    assert await client.ask("WAIT 1 0") == b""
+    await replica.ask(f"REPLCONF ACK {server.node.redis_replicas.offset}")
+    assert await client.take() == b":1\r\n"
+
+
+async def test_a_server_that_becomes_a_replica_disconnects_its_own(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    await attach(server, "PSYNC ? -1")
+    await connect(server).ask("REPLICAOF db1 1", "REPLICAOF NO ONE")
+    assert not server.node.redis_replicas.sessions()
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        request("FUNCTION", "LOAD", "#!lua name=x\nredis.register_function('f', function() end)"),
+        "FT.CREATE i SCHEMA n TAG",
+    ],
+    ids=["library", "index"],
+)
+async def test_a_definition_that_was_undone_leaves_no_trace_in_the_stream(
+    server: SimulatedServer, autojump_clock: MockClock, write: str | bytes
+) -> None:
+    replica, client = await attach(server), connect(server)
+    server.files.on_call = fail_at(server.files.calls + 1, errno.EIO)
+    assert (await client.ask(write)).startswith(b"-")
+    await trio.sleep(5)
+    assert await client.ask("SET k 1") == b"+OK\r\n"
+    assert await replica.commands() == ["SET k 1"]

@@ -8,13 +8,14 @@ from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
 
 from compat_tests.raw_client import parse
 from meridian_resp.config.replica_parameters import Primary
 from meridian_resp.keyspace.system_records import Position
 from meridian_resp.server.replaying import CannotApply, Replaying
 from meridian_resp.transfer.rdb import Key
-from meridian_resp.transfer.received import CommandReader
+from meridian_resp.transfer.received import CommandReader, Unit
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import fail_at
 from tests.harness.simulated_server import SimulatedServer, line, request
@@ -149,6 +150,29 @@ async def test_a_write_of_a_client_is_stored_with_the_position(command: str) -> 
     await replica.apply("PING")
     position = Replica(replica.server.files.process_clone()).numbered.position
     assert position and position.has_own_writes
+
+
+async def test_a_write_of_a_client_between_two_slices_stays_in_the_position() -> None:
+    replica = await with_old_data()
+    replica.ask("CONFIG SET replica-read-only no")
+
+    def slow_units() -> Iterator[Unit]:
+        for unit in CommandReader(1).feed(line("INCR n") * 9):
+            replica.server.pass_s(1)
+            yield unit
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(replica.replaying.apply, slow_units(), HISTORY)
+        while replica.ask("EXISTS n") == b":0\r\n":
+            await trio.lowlevel.checkpoint()
+        assert parse(replica.ask("INCR n")) < 9
+    assert replica.numbered.position and replica.numbered.position.has_own_writes
+
+
+async def test_a_write_in_the_tick_of_the_promotion_ends_the_history() -> None:
+    replica = await with_old_data()
+    replica.ask("CONFIG SET replica-read-only no", "SET k own", "REPLICAOF NO ONE")
+    assert HISTORY.encode() not in replica.ask("INFO replication")
 
 
 async def test_a_primary_can_run_only_writes_that_do_not_wait() -> None:

@@ -1,0 +1,137 @@
+"""The link of a replica, without sockets and threads. A test decides when the primary answers."""
+
+from __future__ import annotations
+
+import errno
+import inspect
+import math
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import trio
+
+from meridian_resp.server import primary_link
+from meridian_resp.transfer.psync import LinkError
+from tests.harness.failing_files import FailWhile
+from tests.harness.simulated_server import SimulatedServer, line, serving
+from tests.meridian_resp.server.test_backlog import information, returning
+from tests.meridian_resp.server.test_redis_replicas import attach, connect
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+    from pathlib import Path
+
+    from trio.testing import MockClock
+
+HISTORY, OTHER = "a" * 40, "b" * 40
+#: A checksum of zero is not checked.
+EMPTY_FILE = b"REDIS0010\xff" + bytes(8)
+
+
+class Primary:
+    """Takes the place of `Source` and of `Backlog`."""
+
+    history = ""
+    offset = received = applied = snapshot_bytes = heard_at_s = 0
+
+    def __init__(self) -> None:
+        #: The position in the last PSYNC.
+        self.wanted = "", 0
+        self._sender, self._sent = trio.open_memory_channel[Any](math.inf)
+
+    async def send(self, *items: object) -> None:
+        """An item is the reply to PSYNC, a piece of the stream, or None to end the connection."""
+        for item in items:
+            self._sender.send_nowait(item)
+        await trio.sleep(3)
+
+    async def request(self, options: object, history: str, offset: int) -> bool:
+        self.wanted = history, offset
+        self.history, start = await self._sent.receive()
+        self.offset = self.received = offset if start is None else start
+        return start is not None
+
+    def snapshot(self) -> list[bytes]:
+        return [EMPTY_FILE]
+
+    async def take(self, timeout_s: float) -> bytes:
+        data: bytes | None = await self._sent.receive()
+        if data is None:
+            raise LinkError("closed")
+        self.received += len(data)
+        return data
+
+    def acknowledge(self, offset: int) -> None:
+        self.applied = offset
+
+    def close(self, *_: object) -> None:
+        pass
+
+    interrupt = set_timeout = close
+
+
+async def run_inline(call: Callable[..., Any], *arguments: object, **_: object) -> Any:
+    result = call(*arguments)
+    return await result if inspect.isawaitable(result) else result
+
+
+@pytest.fixture
+def primary(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> Primary:
+    fake = Primary()
+    monkeypatch.setattr(primary_link, "run_in_thread", run_inline)
+    monkeypatch.setattr(primary_link, "Source", lambda *_: fake)
+    monkeypatch.setattr(primary_link, "Backlog", lambda *_: nullcontext(fake))
+    return fake
+
+
+@pytest.fixture
+async def server(primary: Primary, tmp_path: Path) -> AsyncIterator[SimulatedServer]:
+    async with serving(dir=str(tmp_path), repl_ping_replica_period_s=3600) as running:
+        yield running
+
+
+async def test_with_appendfsync_always_a_write_is_acknowledged_after_the_fsync(
+    server: SimulatedServer, primary: Primary
+) -> None:
+    await connect(server).ask("CONFIG SET appendfsync always", "REPLICAOF db1 1")
+    await primary.send((HISTORY, 100))
+    server.files.on_call = FailWhile(errno.EIO, lambda operation, _: operation == "sync")
+    await primary.send(line("INCR n"))
+    server.files.on_call = None
+    assert primary.applied == 100 < primary.received
+
+
+async def test_a_former_primary_does_not_continue_after_a_write_during_the_handshake(
+    server: SimulatedServer, primary: Primary
+) -> None:
+    await attach(server, "PSYNC ? -1")
+    client, own = connect(server), (await information(server))["master_replid"]
+    await client.ask("CONFIG SET replica-read-only no", "REPLICAOF db1 1")
+    assert primary.wanted == (own, 0)
+    await client.ask("SET own 1")
+    await primary.send((HISTORY, None))
+    assert primary.wanted == ("", 0)
+
+
+async def test_the_backlog_has_a_command_once_that_a_broken_link_has_cut(
+    server: SimulatedServer, primary: Primary
+) -> None:
+    client, first, second = connect(server), line("INCR a"), line("INCR b")
+    await client.ask("REPLICAOF db1 1")
+    await primary.send((HISTORY, 100), first + second[:9], None, (HISTORY, None), second)
+    await client.ask("REPLICAOF NO ONE")
+    replica = await returning(server, f"PSYNC {HISTORY} 101", is_meridian=True)
+    assert replica.rest.startswith(first + second)
+
+
+async def test_the_backlog_has_no_commands_from_before_a_snapshot(
+    server: SimulatedServer, primary: Primary
+) -> None:
+    client = connect(server)
+    await client.ask("REPLICAOF db1 1")
+    await primary.send((HISTORY, 100), line("INCR a") * 9, None, (OTHER, 200))
+    await client.ask("REPLICAOF NO ONE")
+    replica = await returning(server, f"PSYNC {OTHER} 101", is_meridian=True)
+    assert replica.head == b"+FULLRESYNC"
+    assert (await returning(server, f"PSYNC {OTHER} 201", is_meridian=True)).head == b"+CONTINUE"
