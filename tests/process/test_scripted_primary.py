@@ -236,6 +236,17 @@ def test_a_write_that_the_disk_refuses_is_not_acknowledged(scripted: Scripted) -
     assert scripted.reader.value("GET", "n") == b"1"
 
 
+def test_a_snapshot_is_not_acknowledged_before_it_is_loaded(scripted: Scripted) -> None:
+    scripted.attach()
+    scripted.reader.do("CLIENT", "PAUSE", 999_000, "WRITE")
+    scripted.accept()
+    scripted.send_file(rdb_file(string(b"new")))
+    first = scripted.peer.recv(999)
+    scripted.reader.do("CLIENT", "UNPAUSE")
+    assert first.startswith(bulks([b"REPLCONF", b"ACK", b"0"]))
+    scripted.wait_acknowledged()
+
+
 def test_a_stream_with_other_bytes_than_commands_needs_a_snapshot(scripted: Scripted) -> None:
     scripted.attach()
     scripted.peer.sendall(b"+OK\r\n")

@@ -1,0 +1,52 @@
+"""All workers get the changes of settings and users in one order, also if one of them is slow."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import trio
+
+from meridian_resp.config.loading import load
+from meridian_resp.protocol.replies import OK
+from meridian_resp.workers.channel import Result, Results, Run, pack_settings
+from meridian_resp.workers.main_process import MainProcess, _Call
+
+
+class SlowWorker:
+    """Answers when the test says so."""
+
+    def __init__(self, number: int) -> None:
+        self.number, self.channel = number, self
+        self.calls: list[_Call] = []
+        self.results: list[Results] = []
+
+    def ask(self, run: Run) -> _Call:
+        self.calls.append(_Call(run))
+        return self.calls[-1]
+
+    def send(self, results: Results) -> None:
+        self.results.append(results)
+
+    def answer(self, settings: bytes = b"") -> None:
+        call = self.calls[-1]
+        call.result = Result(call.run.call, OK, settings)
+        call.done.set()
+
+
+async def test_a_change_that_its_worker_runs_late_reaches_the_others_before_any_later_one(
+    autojump_clock: object,
+) -> None:
+    settings = load(["--workers", "2"])
+    main, change = MainProcess(settings, []), Run(1, "config|set", [], 1, 5, is_change=True)
+    workers: Any = {number: SlowWorker(number) for number in (1, 2)}
+    main._running = workers
+    async with trio.open_nursery() as nursery:
+        for worker in workers.values():
+            nursery.start_soon(main._run_on_all, worker, change)
+            await trio.sleep(10)
+        assert not workers[2].calls
+        assert workers[2].results[0].replies[2].startswith(b"-TRYAGAIN")
+        workers[1].answer(pack_settings(settings))
+        await trio.sleep(1)
+        workers[2].answer()
+    assert workers[1].results[0].replies == {1: OK, 2: OK}
