@@ -6,6 +6,7 @@ import errno
 import inspect
 import math
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -19,7 +20,7 @@ from tests.meridian_resp.server.test_backlog import information, returning
 from tests.meridian_resp.server.test_redis_replicas import attach, connect
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
     from pathlib import Path
 
     from trio.testing import MockClock
@@ -35,7 +36,8 @@ class Primary:
     history = ""
     offset = received = applied = snapshot_bytes = heard_at_s = 0
 
-    def __init__(self) -> None:
+    def __init__(self, settle: Callable[[], Awaitable[None]]) -> None:
+        self._settle = settle
         #: The position in the last PSYNC.
         self.wanted = "", 0
         self._sender, self._sent = trio.open_memory_channel[Any](math.inf)
@@ -44,7 +46,7 @@ class Primary:
         """An item is the reply to PSYNC, a piece of the stream, or None to end the connection."""
         for item in items:
             self._sender.send_nowait(item)
-        await trio.sleep(3)
+        await self._settle()
 
     async def request(self, options: object, history: str, offset: int) -> bool:
         self.wanted = history, offset
@@ -78,7 +80,7 @@ async def run_inline(call: Callable[..., Any], *arguments: object, **_: object) 
 
 @pytest.fixture
 def primary(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> Primary:
-    fake = Primary()
+    fake = Primary(partial(trio.sleep, 3))
     monkeypatch.setattr(primary_link, "run_in_thread", run_inline)
     monkeypatch.setattr(primary_link, "Source", lambda *_: fake)
     monkeypatch.setattr(primary_link, "Backlog", lambda *_: nullcontext(fake))
