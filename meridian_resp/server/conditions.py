@@ -240,9 +240,9 @@ class Conditions:
         # Expired keys stay until `unpause`, so an earlier write would be lost with its key.
         if not self._pause_until_ms:
             return False
-        if (runnable.spec.container or runnable.name) in _NOT_PAUSED or session.is_replica:
+        if (runnable.spec.container or runnable.name) in _NOT_PAUSED:
             return False
-        if not self._pause_writes_only:
+        if not (self._pause_writes_only or session.is_replica):
             return True
         if runnable.name == "exec":
             return has_writes(session)

@@ -511,3 +511,13 @@ async def test_a_definition_that_was_undone_leaves_no_trace_in_the_stream(
     await trio.sleep(5)
     assert await client.ask("SET k 1") == b"+OK\r\n"
     assert await replica.commands() == ["SET k 1"]
+
+
+async def test_a_connection_that_has_sent_sync_cannot_write_during_a_pause(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client, replica = connect(server), await attach(server)
+    await client.ask("CLIENT PAUSE 99000 WRITE")
+    replica.send("SET a 1")
+    await trio.sleep(1)
+    assert parse(await client.ask("EXISTS a")) == 0
