@@ -148,13 +148,16 @@ class _Worker:
 
     def on_result(self, result: Result) -> None:
         call = self.calls.pop(result.call)
-        call.result = result
         call.done.set()
+        if self._is_closed:  # it is being killed, and its settings may lack a change
+            return
+        call.result = result
         if call.run.is_change and not call.run.is_first and result.reply.startswith(b"-"):
             self.restart("has refused a change")
 
     def restart(self, reason: str) -> None:
         logger.error("%s %s, and is restarted with the current settings", self.name, reason)
+        self._is_closed = True
         self.process.kill()
 
     def stop(self) -> None:

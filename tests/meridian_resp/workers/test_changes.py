@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import subprocess
 from typing import Any
+from unittest.mock import Mock
 
+import pytest
 import trio
+from msgspec.structs import replace
 
 from meridian_resp.config.loading import load
 from meridian_resp.protocol.replies import OK
-from meridian_resp.workers.channel import Result, Results, Run, pack_settings
-from meridian_resp.workers.main_process import MainProcess, _Call
+from meridian_resp.workers import main_process
+from meridian_resp.workers.channel import Result, Results, Run, Start, pack_settings
+from meridian_resp.workers.main_process import MainProcess, _Call, _Worker
 
 
 class SlowWorker:
@@ -50,3 +55,21 @@ async def test_a_change_that_its_worker_runs_late_reaches_the_others_before_any_
         await trio.sleep(1)
         workers[2].answer()
     assert workers[1].results[0].replies == {1: OK, 2: OK}
+
+
+async def test_the_settings_of_a_worker_that_has_refused_a_change_are_not_used(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It may answer a later change before the signal ends it."""
+    monkeypatch.setattr(subprocess, "Popen", Mock())
+    channel = Mock()
+    monkeypatch.setattr(main_process, "Channel", channel)
+    worker = _Worker(Start("", 1, 1, 1, b"", [], b""))
+    change = Run(1, "config|set", [], 1, 5, is_change=True)
+    worker.ask(change)
+    later = worker.ask(replace(change, call=2, is_first=True))
+    worker.on_result(Result(1, b"-ERR refused\r\n"))
+    worker.on_result(Result(2, OK, b"settings without the first change"))
+    worker.close()
+    channel.call_args.args[0].close()
+    assert later.done.is_set() and later.result is None
