@@ -78,7 +78,7 @@ class LibraryStore:
     """The libraries of this node or its cluster.
 
     Args:
-        checked: returns its argument if the entries fit together. Raises CommandError.
+        checked: returns its argument if the last entry fits with the others. Raises CommandError.
         sync: fsyncs the log.
     """
 

@@ -32,6 +32,17 @@ def decode_stored(data: bytes) -> Stored:
         return Stored(())
 
 
+def check_joined(sources: Mapping[str, bytes]) -> Mapping[str, bytes]:
+    """Like `check_sizes`. The last definition is new, and its name and aliases must be free."""
+    *others, new = [
+        {name.encode("latin-1", "replace"), *decode_stored(source).aliases}
+        for name, source in sources.items()
+    ]
+    if not all(map(new.isdisjoint, others)):
+        raise CommandError("ERR Another index has its name or one of its aliases")
+    return check_sizes(sources)
+
+
 def check_sizes(sources: Mapping[str, bytes]) -> Mapping[str, bytes]:
     """Returns the stored definitions, by name in Latin-1, if they are within the limits."""
     size = sum(map(len, sources)) + sum(map(len, sources.values()))

@@ -10,7 +10,7 @@ import msgspec
 from cluster.metadata.libraries import INDEX_PREFIX, INDEXES_PROTOCOL
 from meridian_resp.errors import CommandError
 from meridian_resp.scripting.library_store import LibraryStore, Subject
-from meridian_resp.search.definitions import check_sizes, decode_stored
+from meridian_resp.search.definitions import check_joined, check_sizes, decode_stored
 
 if TYPE_CHECKING:
     from meridian_resp.search.indexes import Indexes
@@ -51,7 +51,7 @@ class Search:
         ask: AskPartitions | None,
     ) -> None:
         own = context.keyspace.numbered.indexes
-        self.store = LibraryStore(context, _INDEXES, own, check_sizes, sync)
+        self.store = LibraryStore(context, _INDEXES, own, check_joined, sync)
         self._context = context
         self._run_soon = run_soon
         self._ask = ask

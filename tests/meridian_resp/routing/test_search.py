@@ -206,6 +206,23 @@ async def test_a_joining_node_shares_its_indexes(
     assert await indexed.ask(1, "FT.SEARCH own @n:{1} NOCONTENT") == [1, A]
 
 
+@pytest.mark.parametrize(
+    ("name", "alias"), [("a", "b"), ("own", "a"), ("own", "i")], ids=["name", "alias", "index"]
+)
+async def test_a_joining_node_takes_no_name_or_alias_of_the_cluster(
+    indexed: JoinedServers, autojump_clock: Clock, name: str, alias: str
+) -> None:
+    await indexed.ask(1, "FT.ALIASADD a i", "HSET own:1 t 1")
+    indexed[4].cluster.set_map(None)
+    own = f"FT.CREATE {name} PREFIX 1 own: SCHEMA t TAG", f"FT.ALIASADD {alias} {name}"
+    assert await indexed.ask(4, *own, "FT.CREATE other SCHEMA t TAG") == "OK"
+    indexed[4].cluster.set_map(indexed.map)
+    await trio.sleep(3)
+    assert await indexed.ask(1, "FT.SEARCH a * NOCONTENT SORTBY n") == [2, A, "own:1"]
+    assert await indexed.ask(1, "FT.ALIASDEL a", "FT.SEARCH a *") == "No such index a"
+    assert await indexed.ask(1, "FT._LIST") == ["i", "other"]
+
+
 async def test_a_joining_node_reports_an_index_that_must_wait_for_an_upgrade(
     indexed: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
