@@ -29,6 +29,7 @@ class Cursor:
     size_bytes: int
     identifier: int = 0
     used_at_ms: int = 0
+    replied_in_tick: int = 0
 
 
 class Cursors:
@@ -39,6 +40,12 @@ class Cursors:
     def expire(self, now_ms: int) -> None:
         for cursor in list(self._open.values()):
             if now_ms - cursor.used_at_ms > cursor.idle_ms:
+                self.close(cursor)
+
+    def fail_tick(self, tick: int) -> None:
+        """Closes the cursors whose replies are lost, because their next reads would skip rows."""
+        for cursor in list(self._open.values()):
+            if cursor.replied_in_tick == tick:
                 self.close(cursor)
 
     def find(self, identifier: int, user: str) -> Cursor | None:

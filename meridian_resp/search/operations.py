@@ -94,6 +94,10 @@ class Operations:
         }[name]  # fmt: skip
         return handler(arguments)
 
+    def fail_tick(self) -> None:
+        """See `SearchPort.fail_tick`."""
+        self._cursors.fail_tick(self._context.ticks)
+
     # --- definitions ---
 
     def _find(self, name: bytes, unknown: str = _UNKNOWN_INDEX, access: int = READ) -> Definition:
@@ -476,6 +480,7 @@ class Operations:
         except BaseException:  # the next read would skip these rows
             self._cursors.close(cursor)
             raise
+        cursor.replied_in_tick = self._context.ticks
         return Parts([b"*2\r\n", *reply.pieces, end])
 
 

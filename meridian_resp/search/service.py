@@ -82,6 +82,10 @@ class Search:
         self._context.keyspace.numbered.indexes.set(check_sizes(sources))
         self.follow()
 
+    def fail_tick(self) -> None:
+        if self._parts is not None:
+            self._parts[1].fail_tick()
+
     def follow(self) -> None:
         """Must be called when the cluster map or the partitions change."""
         if self._parts is not None or self.count():

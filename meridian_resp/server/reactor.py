@@ -415,6 +415,7 @@ class Reactor:
         logger.error("The last commands were not logged, and were undone: %s", failure)
         refusal, self.failure = error(append_failed(failure)), str(failure)
         self._long_commands.fail_tick(refusal)
+        self._context.server.search.fail_tick()
         for session in self._dispatcher.new_readers:  # `$` may stand for an undone entry
             self._dispatcher.unblock(session, append_failed(failure))
         for session in self._output.dirty:

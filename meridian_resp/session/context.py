@@ -70,6 +70,9 @@ class SearchPort(Protocol):
     def replace(self, encoded: bytes) -> None:
         """Replaces all definitions by those of a primary, in this tick. Raises CommandError."""
 
+    def fail_tick(self) -> None:
+        """Must be called when errors replace the replies of this tick."""
+
 
 class ReplicaPort(Protocol):
     """The clients that have sent SYNC or PSYNC, and the stream of commands that they get."""

@@ -347,3 +347,29 @@ def test_a_failed_read_closes_the_cursor(monkeypatch: pytest.MonkeyPatch) -> Non
     read = f"FT.CURSOR READ i {cursor} COUNT 200"
     assert "too much work" in client.ask("MULTI", read, "EXEC")[0]
     assert client.ask(read) == "Cursor not found"
+
+
+@pytest.mark.parametrize("slice_steps", [1, 700])
+def test_a_read_in_an_undone_tick_closes_only_its_cursor(
+    slice_steps: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An error replaces the reply, so the next read would continue after the lost rows."""
+    client = filled(4)
+    client.ask(CREATE)
+    other, server = Searcher(client.server), client.server
+    start = "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 1"
+    untouched = client.ask(start)[1]
+    monkeypatch.setattr(arguments, "SLICE_STEPS", slice_steps)
+    for ticks in range(4):
+        read = f"FT.CURSOR READ i {client.ask(start)[1]}"
+        client.send(read)
+        for _ in range(ticks):
+            server.tick()
+        server.node.keyspace.abandon_tick("ERR undone")
+        assert other.ask("SET k 1") == "ERR undone"
+        first, second = client.pipeline(read)
+        if first == "ERR undone":
+            assert second == "Cursor not found"
+        else:
+            assert [first[0], second[0]] == [[4, ["n", "1"]], [4, ["n", "2"]]]
+    assert client.ask(f"FT.CURSOR READ i {untouched}")[0] == [4, ["n", "1"]]
