@@ -169,7 +169,8 @@ class Indexes:
 
     def advance(self, index: Index) -> None:
         """Works on an index for a slice. A failure closes it, and `find` then raises the error."""
-        definition = self._owners[index]
+        definition, pending = self._owners[index], self._state.pending
+        effects = len(pending)
         try:
             index.step()
         except (CommandError, StorageError) as failure:
@@ -179,6 +180,10 @@ class Indexes:
             logger.error("Internal error in an index", exc_info=failure)
             self._fail(definition, "ERR", f"internal error ({type(failure).__name__})")
             return
+        finally:
+            # Deletions of expired keys can wait. A replica must leave them to its primary, even
+            # if the command that waits for the index is a write.
+            del pending[effects:]
         self.size_bytes += index.size_bytes - self._sizes.get(index, 0)
         self._sizes[index] = index.size_bytes
         if self.size_bytes > self._bytes_max:
@@ -203,7 +208,6 @@ class Indexes:
                 self._close(index)
             elif index.has_work:
                 self.advance(index)
-                self._state.pending.clear()  # deletions of expired keys, which can wait
                 break
         if self._busy or self._garbage:
             self._schedule()

@@ -42,6 +42,15 @@ async def test_what_has_expired_is_found_again_if_the_primary_keeps_it(is_read_o
     assert client.keys("@n:[1 1]") == "h old"
 
 
+async def test_dd_on_a_writable_replica_leaves_other_expired_keys_to_the_primary() -> None:
+    replica, client = await with_index()
+    await replica.apply("SET kept 1 PXAT 5")
+    client.ask("CONFIG SET replica-read-only no", "FT.DROPINDEX i")
+    assert client.ask("MULTI", CREATE, "FT.DROPINDEX i DD", "EXEC") == ["OK", "OK"]
+    await replica.apply("PERSIST kept")
+    assert client.ask("KEYS *") == ["kept"]
+
+
 async def test_definitions_and_the_position_are_undone_together() -> None:
     replica, client = await with_index()
     position = replica.numbered.position
