@@ -486,7 +486,7 @@ class KeyspaceState:
         self.on_disk: OnDisk[Database] = OnDisk(self)
         #: None if there are no observers, so that the write path has a single check.
         self.observers: tuple[Observer, ...] | None = None
-        #: They get what observers do not: expired fields by name, and the keys of an undone tick.
+        #: They get what observers do not: expired fields by name, and keys with undone changes.
         self.on_fields_expired: Callable[[Database, bytes, list[bytes]], None] | None = None
         self.on_undone: Callable[[Database, bytes], None] | None = None
         self.now_ms = 0

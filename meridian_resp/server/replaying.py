@@ -22,6 +22,7 @@ from meridian_resp.commands.transactions import prepare_keys
 from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
 from meridian_resp.keyspace.staging import Staging
+from meridian_resp.keyspace.values import Entry
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys, run_to_end
 from meridian_resp.session.registry import WRITING, Flag
@@ -338,7 +339,12 @@ class Replaying:
         while state.with_hidden_fields:
             database, key = state.with_hidden_fields.pop()
             state.jobs.changed(database, key)
+            live = database.find_cached(key)
             database.forget(key)
+            # After the clock was set back, the fields exist again.
+            is_due = isinstance(live, Entry) and live.fields_due_ms <= state.now_ms
+            if state.on_undone is not None and not is_due:
+                state.on_undone(database, key)
 
 
 def _refusal(command: list[bytes], reason: str) -> CannotApply:

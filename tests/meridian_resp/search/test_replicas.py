@@ -42,6 +42,18 @@ async def test_what_has_expired_is_found_again_if_the_primary_keeps_it(is_read_o
     assert client.keys("@n:[1 1]") == "h old"
 
 
+async def test_a_hidden_field_returns_to_the_index_when_the_clock_is_set_back() -> None:
+    replica, client = await with_index()
+    at_ms = replica.server.node.keyspace.state.now_ms + 60_000
+    await replica.apply("HSET h n 2 other 1", f"HPEXPIREAT h {at_ms} FIELDS 1 n")
+    replica.server.pass_s(3600)
+    assert client.keys("@n:[2 2]") == ""
+    replica.server.pass_s(-3600)
+    client.keys("*")  # builds the index again, from the cached hash
+    await replica.apply("PING")
+    assert (client.ask("HGET h n"), client.keys("@n:[2 2]")) == ("2", "h")
+
+
 async def test_dd_on_a_writable_replica_leaves_other_expired_keys_to_the_primary() -> None:
     replica, client = await with_index()
     await replica.apply("SET kept 1 PXAT 5")
