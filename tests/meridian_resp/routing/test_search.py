@@ -196,6 +196,33 @@ async def test_rows_of_other_nodes_are_checked(
     assert reply == "ERR Another node has sent a malformed reply"
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "reply"),
+    [
+        (["FT.ALTER i SCHEMA ADD x TAG"], "FT.ALTER i SCHEMA ADD y TAG", "TRYAGAIN"),
+        (["FT.DROPINDEX i", "FT.CREATE i SCHEMA x TAG"], "FT.DROPINDEX i", "TRYAGAIN"),
+        (["FT.ALIASADD a j"], "FT.ALIASUPDATE a i", "TRYAGAIN"),
+        (["FT.ALIASADD a i"], "FT.ALTER i SCHEMA ADD y TAG", "OK"),
+    ],
+)
+async def test_a_change_of_a_definition_does_not_undo_a_concurrent_one(
+    indexed: JoinedServers, autojump_clock: Clock, first: list[str], second: str, reply: str
+) -> None:
+    """The second command has found its index before the first ones, but is proposed after them."""
+    await indexed.ask(1, "FT.CREATE j SCHEMA t TAG")
+    store, late = indexed[4].node.search.store, indexed.connect(4)
+    async with store._sharing:
+        late.send(second)
+        await trio.sleep(0.3)
+        assert await indexed.ask(1, *first) == "OK"
+        before = indexed[1].node.search.store.sources()
+    assert (await late.replies(1))[0].startswith(reply)
+    if reply == "OK":
+        assert await indexed.ask(1, "FT.SEARCH a @y:{1}") == [0]
+    else:
+        assert store.sources() == before
+
+
 async def test_a_joining_node_shares_its_indexes(
     indexed: JoinedServers, autojump_clock: Clock
 ) -> None:
