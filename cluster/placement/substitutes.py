@@ -59,6 +59,8 @@ class Substitutes:
                 if not fitting:
                     return None
                 held.append(min(fitting, key=rank))
+            # The first node is the preferred leader, which a node after CLUSTER REPLICATE is not.
+            held.sort(key=lambda node: members[node].replicates is not None)
             found.append((name, tuple(held)))
         self._load.update(set(nodes_in(tuple(found))).difference(nodes_in(new)))
         return tuple(found)

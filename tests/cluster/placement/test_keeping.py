@@ -253,3 +253,11 @@ def test_a_remote_drain_does_not_wait_for_a_node_that_is_down(copies: int) -> No
     current = run(current, c.DropCopies(tuple(current.partitions), current.epoch))
     assert not current.partitions_with(node_id(3))
     assert remote_counts(current) == {copies}
+
+
+@pytest.mark.parametrize("follower", [2, 3, 4])
+def test_a_drain_beside_a_node_that_is_down_respects_cluster_replicate(follower: int) -> None:
+    before = settled(in_racks("aaaaa"), c.SetReplicates(node_id(follower), node_id(1)))
+    current = planned_without(run(before, drain(0)), 1)
+    assert not current.partitions_with(node_id(0))
+    assert node_id(follower) not in map(current.leader_of, current.partitions)
