@@ -108,22 +108,23 @@ class Repairs:
             logger.error("A damaged table cannot be examined: %s", error)
             return
         for group in self._state.copies.values() if lost else ():
-            if lost & group.slots and group.number not in self._state.installing:
+            is_known = group.is_damaged or group.number in self._state.installing
+            if lost & group.slots and not is_known:
                 self._mark(group, "cannot be read completely")
 
     def _mark_different(self, group: Group) -> None:
-        self._state.set_different(group, True)
-        why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
-        self._mark(group, why)
+        if not (group.is_damaged and group.is_different):
+            self._state.set_different(group, True)
+            why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
+            self._mark(group, why)
 
     def _mark(self, group: Group, why: str) -> None:
-        if not group.is_damaged:
-            logger.warning(
-                "The copy of partition %d %s. An intact one will replace it", group.number, why
-            )
-            group.is_damaged = True
-            self._state.review()
-            self._request_tick()
+        logger.warning(
+            "The copy of partition %d %s. An intact one will replace it", group.number, why
+        )
+        group.is_damaged = True
+        self._state.review()
+        self._request_tick()
 
     # Messages.
 

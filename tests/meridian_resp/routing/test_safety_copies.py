@@ -564,7 +564,7 @@ async def test_a_copy_that_differs_is_not_replaced_until_it_is_saved(
 
 
 async def test_a_copy_that_was_unreadable_for_a_while_and_differs_is_saved(
-    autojump_clock: Clock,
+    autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with joined() as servers:
         undo = await damage_block(autojump_clock, servers)
@@ -585,6 +585,7 @@ async def test_a_copy_that_was_unreadable_for_a_while_and_differs_is_saved(
         await servers.ask(1, "SAVE")
         assert await compare(servers) == {"equal": 2, "wrong": 1}
         await trio.sleep(1)
+        assert "differs from the others, and needs a safety copy" in caplog.text
         may_receive.set()
         await wait_until(autojump_clock, lambda: UNSHARED not in keys_of(engine))
         (copy,) = servers[1].files.subdirectories.values()
