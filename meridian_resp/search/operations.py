@@ -7,7 +7,7 @@ leaders of all partitions, with the digest of the definition in place of the nam
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -246,9 +246,12 @@ class Operations:
             yield from ()
             return self._change(edit)
 
-        return self._cover(
+        outcome = self._cover(
             definition, lambda database: self._delete(definition, database, budget), int, finish
         )
+        if isinstance(outcome, Later):
+            outcome.work = partial(_drop_in_cluster, outcome.work)
+        return outcome
 
     def _delete(
         self, definition: Definition, database: Database, budget: Budget
@@ -482,6 +485,17 @@ class Operations:
             raise
         cursor.replied_in_tick = self._context.ticks
         return Parts([b"*2\r\n", *reply.pieces, end])
+
+
+async def _drop_in_cluster(drop: Callable[[], Awaitable[Reply]]) -> Reply:
+    """Turns each refusal into UNKNOWN, because documents may have been deleted before it."""
+    try:
+        return await drop()
+    except CommandError as failure:
+        if failure.text.startswith("UNKNOWN"):
+            raise
+        cause = failure.text.removesuffix("; nothing was done")
+        raise CommandError(f"UNKNOWN Some documents may have been deleted: {cause}") from None
 
 
 async def _in_turns(context: Context, steps: Steps[T]) -> T:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import itertools
 import shlex
 from collections.abc import AsyncIterator, Iterator
 from random import Random
@@ -12,9 +14,12 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
+from cluster.metadata.libraries import OUTDATED
+from cluster.requests import ClusterRequestRefused
 from meridian_resp.search import arguments, operations
 from meridian_resp.search.indexes import Definition
 from tests.harness.effort import effort
+from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.searching import Searcher, pairs, vector
@@ -314,3 +319,38 @@ async def test_refusals(indexed: JoinedServers, autojump_clock: Clock) -> None:
     assert await indexed.ask(1, ALL) == [1, A]
     indexed.set_map(replace(indexed.map, protocol=6))
     assert "upgraded" in await indexed.ask(1, "FT.CREATE j SCHEMA t TEXT")
+
+
+@pytest.mark.parametrize("node", [1, 4])
+async def test_a_drop_that_fails_halfway_admits_the_deleted_documents(
+    indexed: JoinedServers, autojump_clock: Clock, node: int
+) -> None:
+    maps = Maps.starting_with(indexed.map)
+    for number in (2, 3):
+        maps.move(number, map(node_id, (1, 2, 3)))
+    indexed.set_map(maps.newest)
+    await indexed.settle()
+    await indexed.ask(1, *[f"HSET d{number} n 1" for number in range(900)], ALL)
+    calls = itertools.count()
+    indexed[1].files.on_call = FailWhile(
+        errno.ENOSPC, lambda _, name: name.endswith(".wal") and next(calls) > 2
+    )
+    indexed.held |= {(2, 3), (3, 2), (2, 1), (3, 1)}
+    reply = await indexed.ask(node, "FT.DROPINDEX i DD")
+    indexed[1].files.on_call = FailWhile(errno.ENOSPC, lambda *_: False)
+    indexed.heal()
+    await trio.sleep(10)
+    assert 0 < len(await indexed.ask(node, "KEYS *")) < 900
+    assert reply.startswith("UNKNOWN") and "nothing was done" not in reply, reply
+    assert await indexed.connect(node).pipeline("FT.DROPINDEX i DD", "KEYS *") == ["OK", []]
+
+
+async def test_a_drop_that_cannot_remove_the_definition_admits_the_deleted_documents(
+    indexed: JoinedServers, autojump_clock: Clock
+) -> None:
+    def refuse(asked: object) -> None:
+        raise ClusterRequestRefused(OUTDATED)
+
+    indexed[4].cluster.on_request = refuse
+    reply, count = await indexed.connect(4).pipeline("FT.DROPINDEX i DD", f"EXISTS {A}")
+    assert count == 0 and reply.startswith("UNKNOWN") and "nothing was done" not in reply, reply
