@@ -117,9 +117,12 @@ class _HeldTransfer:
 
     def before_reply(self) -> None:
         """The command may start again only if nothing was sent. A refusal needs no quorum."""
-        if self._partition.is_closed and not self._refusal:
-            raise CommandError(TRANSFER_ENDED)
-        if self._partition.is_closed or not self._refusal:
+        if not self._refusal:
+            try:
+                self._hold_reply()
+            except (RunAgain, CommandError):
+                raise CommandError(TRANSFER_ENDED) from None
+        elif self._partition.is_closed:
             self._hold_reply()
 
     def release(self) -> None:

@@ -173,3 +173,17 @@ async def test_nothing_is_sent_without_the_replicas_of_the_level(
     assert trio.current_time() - began < 1.5 * servers[1].settings.quorum_timeout_ms / 1000
     assert not target.streams
     assert await servers.ask(1, f"GET {TAG}") == "stays"
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["at the leader", "forwarded"])
+async def test_the_error_after_the_loss_of_a_needed_replica_admits_the_copy(
+    servers: JoinedServers, target: Target, autojump_clock: Clock, number: int
+) -> None:
+    maps = Maps.starting_with(servers.map)
+    client = servers.connect(number)
+    client.send(f"SET {TAG} sent", f"CONSISTENCY 3 MIGRATE elsewhere 6379 {TAG} 0 60000")
+    await lead(servers, maps, 1, 2)
+    await target.resume()
+    _, reply = await client.replies(2)
+    assert b"sent" in await target.last_requests()
+    assert reply.startswith("TRYAGAIN") and "target may have" in reply, reply
