@@ -124,6 +124,11 @@ class ProxySession(InternalSession):
         request.commands[0] = with_last_arguments(request.commands[0], last)
         self.peer.replies.append(ForwardedReply(request.number, b" ".join(last), Status.RUNNING))
 
+    def report_write(self, partition: Partition, level: str) -> None:
+        """Tells the sender that a script writes to a partition, so that WAIT covers it."""
+        written = [partition.number, partition.term if level in ONE else 0]
+        self.peer.replies.append(ForwardedReply(self.request.number, b"", Status.RUNNING, written))
+
 
 class _Lane:
     """Requests of a client for a slot that cannot run yet, with their times of arrival."""

@@ -324,7 +324,9 @@ class Forwarding:
             if request is None or request.route is None or request.route.peer is not peer:
                 continue
             if answer.status is _RUNNING:
-                if request.blocking is None:
+                if answer.versions is not None and len(answer.versions) == 2:
+                    note_write(request.session, answer.versions[0], answer.versions[1], "ONE")
+                elif request.blocking is None:
                     request.since = self._monotonic()
                 else:
                     commands = request.message.commands

@@ -50,6 +50,8 @@ class Status(enum.IntEnum):
     """The request is still running, or is queued. The sender restarts its timeout.
 
     For a blocked request, `reply` may have its new last arguments, separated by spaces.
+    If a script writes to undeclared keys, `versions` has their partition, and its term at the
+    level ONE or else 0. Older nodes ignore that.
     """
 
 

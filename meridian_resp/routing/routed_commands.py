@@ -538,6 +538,8 @@ class RoutedCommands:
             if (one.number, is_write) not in self._script_uses:
                 self._replicas.use(client, one, level, is_write)
                 self._script_uses.add((one.number, is_write))
+                if is_write and isinstance(client, ProxySession):
+                    client.report_write(one, level)
 
     # --- transactions ---
 

@@ -13,9 +13,11 @@ from cluster.metadata.member_changes import placeholders
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.routing.replicas import LEADERSHIP_LOST
 from tests.harness.failing_files import FailWhile
-from tests.harness.fake_cluster import client_port
+from tests.harness.fake_cluster import client_port, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.harness.simulated_server import request
+from tests.meridian_resp.routing.test_disk_space import follow
+from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
 
@@ -430,6 +432,24 @@ async def test_wait_does_not_confirm_a_lost_write_because_of_a_later_one(
     servers.kill(1)
     assert await client.ask(f"GET {A}") is None
     assert await client.pipeline(f"SET {{{A}}}other 1", "WAIT 1 100") == ["OK", 0]
+
+
+@pytest.mark.parametrize("node", [1, 4], ids=["at the leader", "forwarded"])
+async def test_wait_covers_the_undeclared_keys_of_a_script(
+    servers: JoinedServers, autojump_clock: Clock, node: int
+) -> None:
+    maps = Maps.starting_with(servers.map)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    maps.move(2, map(node_id, (1, 2, 3)))
+    await follow(servers, maps)
+    await servers.settle()
+    client, script = servers.connect(node), f"EVAL return(redis.call('incr','{B}')) 0"
+    servers.held.add((1, 3))
+    assert await client.ask(f"INCR {A}", "WAIT 2 100") == 2
+    assert await client.ask("MULTI", f"INCR {A}", script, "EXEC") == [2, 1]
+    assert await client.ask("WAIT 2 100") == 1
+    servers.heal()
+    assert await client.ask("WAIT 2 100") == 2
 
 
 async def test_a_request_does_not_overtake_one_that_the_former_leader_will_refuse(
