@@ -130,3 +130,19 @@ async def test_a_pop_that_waits_for_a_pause_can_be_cancelled(
     await servers.ask(4, "CLIENT KILL TYPE normal")
     await trio.sleep(2)
     assert await servers.ask(1, f"LLEN {A}") == 1
+
+
+@pytest.mark.parametrize("is_reconnected", [False, True])
+async def test_a_write_that_timed_out_at_a_paused_leader_does_not_overwrite_the_next_one(
+    servers: JoinedServers, autojump_clock: Clock, is_reconnected: bool
+) -> None:
+    await servers.ask(1, f"CLIENT PAUSE {servers[1].settings.cluster_forward_timeout_ms * 3 // 2}")
+    client = servers.connect(2)
+    replies = await client.pipeline(f"SET {A} first", f"SET {A} second")
+    assert all(reply.startswith("UNKNOWN") for reply in replies)
+    if is_reconnected:
+        servers.disconnect(1, 2)
+        await trio.sleep(1)
+    assert await client.ask(f"SET {A} third") == "OK"
+    await trio.sleep(5)
+    assert await client.ask(f"GET {A}") == "third"
