@@ -6,7 +6,7 @@ These bytes are on disk; see docs/formats/keys-and-records.md, "System records".
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
@@ -147,14 +147,23 @@ def decode_position(record: bytes) -> Position | None:
         ) from None
 
 
-def announce_loss(store: Store) -> None:
+def announce_loss(store: Store, returning: Mapping[int, int]) -> None:
     """Logs that a repair is about to change the tables. It must be durable before that change.
 
     Only this batch begins with the counts, so point-in-time recovery can recognize it.
+
+    Args:
+        returning: how many old records may become visible, per keyspace id. The counts include
+            them until `recount` succeeds, because a count that is too low would hide keys.
     """
-    counts = store.get(COUNTS_KEY) or encode_counts(0, {})
-    version, batch = version_of(store.get(CLOCK_KEY) or counts), WriteBatch()
-    batch.put(COUNTS_KEY, counts)
+    record = store.get(COUNTS_KEY) or encode_counts(0, {})
+    counts = decode_counts(record)
+    if returning and not has_only_partitions(store):
+        for number in filter(_is_in_use(store), returning):
+            keys, expiring = counts.get(number, (0, 0))
+            counts[number] = keys + returning[number], expiring + returning[number]
+    version, batch = version_of(store.get(CLOCK_KEY) or record), WriteBatch()
+    batch.put(COUNTS_KEY, encode_counts(version, counts))
     batch.put(UNCOUNTED_KEY, encode_number(version, 1))
     if store.get(POSITION_KEY) is not None:  # a replica needs a snapshot to get the keys back
         batch.put(POSITION_KEY, encode_position(version, None))
@@ -178,9 +187,7 @@ def recount(store: Store) -> int:
 
     Takes a few seconds per million keys. The store must not be in use by a keyspace.
     """
-    keyspaces = store.get(KEYSPACES_KEY)
-    ids, next_id = ([], 0) if keyspaces is None else decode_keyspaces(keyspaces)
-    listed = set(ids)
+    is_in_use = _is_in_use(store)
     counts: dict[int, tuple[int, int]] = {}
     version = 0
     for key, record in store.scan(b"", SYSTEM_PREFIX):
@@ -188,7 +195,7 @@ def recount(store: Store) -> int:
         if is_tombstone(record) or not is_metadata_key(key):
             continue
         number = keyspace_id_of(key)
-        if number in listed or number >= next_id:  # see `keyspace_ids`
+        if is_in_use(number):
             keys, expiring = counts.get(number, (0, 0))
             counts[number] = keys + 1, expiring + (expiry_of(record) is not None)
     batch = WriteBatch()
@@ -213,6 +220,14 @@ def recount_partitions(store: Store) -> None:
         batch, version = WriteBatch(), max([log.version for log in logs], default=0)
         batch.put(UNCOUNTED_KEY, encode_number(version, 0))
         store.commit(batch)
+
+
+def _is_in_use(store: Store) -> Callable[[int], bool]:
+    """Returns a test for the keyspace ids that a database may have; see `keyspace_ids`."""
+    record = store.get(KEYSPACES_KEY)
+    ids, next_id = ([], 0) if record is None else decode_keyspaces(record)
+    listed = set(ids)
+    return lambda number: number in listed or number >= next_id
 
 
 def _keys_of(log: GroupLog, store: Store) -> int:

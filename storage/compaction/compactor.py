@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import Counter
 from typing import TYPE_CHECKING
 
 import trio
@@ -27,6 +28,7 @@ from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
 from storage.filenames import table_name
 from storage.group_state import LiveKeyspaces
+from storage.keys import keyspace_id_of
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
 from storage.memtable import Memtable
 from storage.sstable.metadata import TableMetadata
@@ -166,11 +168,11 @@ class Compactor:
             version, options, live, pointers=pointers, room_bytes=room, clean=self._clean
         )
 
-    async def survey(self, number: int) -> tuple[Loss, int] | None:
-        """Returns the unreadable part of a table, and the number of doubtful records (salvage.py).
+    async def survey(self, number: int) -> tuple[Loss, Counter[int]] | None:
+        """Returns the unreadable part of a table, and the doubtful records per keyspace id.
 
-        None if the table is not in use. Must not be called while `run` is running. Raises the same
-        errors as `accept_loss`.
+        See salvage.py. None if the table is not in use. Must not be called while `run` is running.
+        Raises the same errors as `accept_loss`.
         """
         while self._way_around() is not None:
             await self.step()
@@ -179,7 +181,8 @@ class Compactor:
             return None
         table, older = self._tables.table(number), self._tables.below(found[0])
         loss = table.loss()
-        return loss, sum(1 for part in loss.ranges for _ in doubtful(table, part, older))
+        keys = (key for part in loss.ranges for key in doubtful(table, part, older))
+        return loss, Counter(map(keyspace_id_of, keys))
 
     async def accept_loss(self, number: int, *, keep_doubtful: bool) -> None:
         """Replaces a damaged table by its readable part.

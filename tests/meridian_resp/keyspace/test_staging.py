@@ -58,5 +58,5 @@ def test_a_repair_that_has_lost_keys_deletes_the_position() -> None:
     keyspace = opened(store)
     keyspace.numbered.set_position(POSITION)
     keyspace.commit()
-    announce_loss(store)  # type: ignore[arg-type] # it has the methods of a store
+    announce_loss(store, {})  # type: ignore[arg-type] # it has the methods of a store
     assert opened(store).numbered.position is None

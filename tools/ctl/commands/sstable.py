@@ -115,7 +115,8 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
         found = await tables.survey(number)
         if found is None:
             raise Failure(f"{name} is not part of the data in {directory}")
-        loss, doubtful = found
+        loss, older = found
+        doubtful, keep_doubtful = older.total(), options.accept_loss == KEEP_OLDER
         if not loss.records:
             return [Line(f"{name}: all records can be read", {"file": name, "lost": 0})]
         first, last = _slot(loss.ranges[0].start), _slot(loss.ranges[-1].end)
@@ -129,9 +130,9 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
         found_line = Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful})
-        announce_loss(engine.store)
+        announce_loss(engine.store, older if keep_doubtful else {})
         await engine.sync()
-        await tables.accept_loss(number, keep_doubtful=options.accept_loss == KEEP_OLDER)
+        await tables.accept_loss(number, keep_doubtful=keep_doubtful)
         if has_only_partitions(engine.store):  # the node counts them when it starts
             return [found_line, Line("the loss was accepted", {"keys": None})]
         try:

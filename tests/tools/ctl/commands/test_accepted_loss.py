@@ -129,6 +129,22 @@ def test_keys_are_counted_when_another_damaged_table_is_back(
     assert "The loss was accepted" in message
 
 
+def test_keys_that_are_back_can_be_deleted_before_they_are_counted(tmp_path: Path) -> None:
+    """A count below 0 cannot be stored, and FLUSHALL skips a database whose count is 0."""
+    back = "SET flushed 1, FLUSHDB, SET a 1 EX 9999, SELECT 1, SET b 1"
+    lost = "DEL b, SELECT 0, DEL a"
+    _, table, other = write_tables(tmp_path, back, lost, "SELECT 2, SET c 1")
+    saved = other.read_bytes()
+    other.unlink()
+    table.unlink()
+    assert accept_loss(table) == 1
+    with running(tmp_path) as server, client_of(server.port) as client:
+        assert client.delete("a") == 1
+        client.flushall()
+    other.write_bytes(saved)
+    assert keys_of(tmp_path, 1) == (0, [])
+
+
 async def position_of(data: Path, new: Position | None = None) -> Position | None:
     engine = Engine(StorageOptions(str(data), workers=0))
     async with engine.maintenance():

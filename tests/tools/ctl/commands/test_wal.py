@@ -167,7 +167,7 @@ def test_restore_does_not_cross_an_accepted_loss(
     async def begin_a_repair() -> None:
         engine = Engine(StorageOptions(str(data), workers=0, segment_bytes_override=4096))
         async with engine.maintenance():
-            announce_loss(engine.store)
+            announce_loss(engine.store, {})
 
     add_segments(data, 1, key=metadata_key(0, b"a"))
     trio.run(begin_a_repair)
