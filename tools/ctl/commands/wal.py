@@ -148,6 +148,10 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
     """The new directory gets its name only when it is complete and fsynced."""
     with ExitStack() as renaming, explained("Nothing was restored"), ExitStack() as stack:
         logs = [open_directory(path) for path in options.log]
+        for path, files in zip(options.log, logs, strict=True):
+            if not any(name.endswith(".wal") or is_archived(name) for name in files.names()):
+                note = f"there are no log segments in {path}"  # no error: an archive begins empty
+                yield Line(f"note: {note}", {"event": "note", "text": note})
         target = renaming.enter_context(_unfinished(os.path.normpath(options.directory)))
         base: OsFileSystem | BackedUp | None = None
         checks: list[Callable[[LoggedBatch], None]] = [_refuse_repair]

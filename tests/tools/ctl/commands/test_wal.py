@@ -180,6 +180,19 @@ def test_restore_does_not_cross_an_accepted_loss(
     assert main([*restore, str(tmp_path / "after"), "--copy", str(copy)]) == 0
 
 
+def test_restore_names_a_log_directory_without_segments(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """If it is a mistake for the data directory, the newest writes are missing."""
+    data, wrong = tmp_path / "data", tmp_path / "wrong"
+    add_segments(data, 1, key=metadata_key(0, b"a"))
+    wrong.mkdir()
+    logs = ["--log", str(data), "--log", str(wrong)]
+    assert main(["wal", "restore", str(tmp_path / "new"), *logs]) == 0
+    notes = [line for line in capsys.readouterr().out.splitlines() if line.startswith("note")]
+    assert notes == [f"note: there are no log segments in {wrong}"]
+
+
 def test_backup_without_a_position_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
