@@ -56,6 +56,7 @@ class GroupLog:
         cluster: id of the cluster in which the group was created.
         slots: the partition's slots as of `applied`.
         is_estimate: `counts` is not exact, because the keys were not counted since a split.
+        doubted_index: `applied` at the last call of `doubt_counts`.
         children: groups that were split off by `take`. The caller removes them from the list.
         split_index: no waiting entry after this index is a split.
         start: the entries after this index can be read. Of entry `start`, only the term is kept.
@@ -77,6 +78,7 @@ class GroupLog:
         "applied",
         "children",
         "cluster",
+        "doubted_index",
         "group",
         "is_estimate",
         "last",
@@ -95,6 +97,7 @@ class GroupLog:
         self.cluster = state.cluster
         self.slots = state.slots
         self.is_estimate = state.is_estimate
+        self.doubted_index = 0
         self.children: list[GroupLog] = []
         self.split_index = 0
         self.start = state.terms[0][0]
@@ -153,6 +156,10 @@ class GroupLog:
 
     def _configuration_at(self, index: int) -> tuple[int, bytes]:
         return next(row for row in reversed(self._configurations) if row[0] <= index)
+
+    def doubt_counts(self) -> None:
+        """Makes `counts` an estimate on this node. If it is the leader, it counts the keys."""
+        self.is_estimate, self.doubted_index = True, self.applied
 
     def add(self, entry: bytes) -> None:
         """Adds an appended entry. It replaces the entries from its index on."""

@@ -175,8 +175,9 @@ class Snapshots:
         """Counts the keys of a group; returns what must be added to its estimated counts.
 
         Later writes change the estimate and the true number alike, so the difference stays.
+        That is not true of the writes before `GroupLog.doubt_counts`.
         """
-        async with self.checkpoint(log) as checkpoint:
+        async with self.checkpoint(log, log.doubted_index) as checkpoint:
             keyspace, keys, expiring = checkpoint.state.counts
             prefix = keyspace.to_bytes(4, "big")
             tables = [self._tables.table(part.table.number) for part in checkpoint.inputs]

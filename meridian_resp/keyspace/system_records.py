@@ -215,7 +215,7 @@ def recount_partitions(store: Store) -> None:
     logs = store.group_logs.logs.values()
     low = [log for log in logs if not log.is_estimate and _keys_of(log, store) > log.counts.keys]
     for log in low:
-        log.is_estimate = True
+        log.doubt_counts()
     if not low:
         batch, version = WriteBatch(), max([log.version for log in logs], default=0)
         batch.put(UNCOUNTED_KEY, encode_number(version, 0))
