@@ -80,6 +80,8 @@ class Repairs:
         self._questions: dict[int, _Question] = {}
         self._comparing = trio.Lock()
         self._tasks = 0
+        #: Groups in which a copy has differed. Its writes may have made the counts of keys wrong.
+        self._miscounted: set[int] = set()
 
     async def run(self) -> None:
         """Looks for damage, and compares on the schedule, until cancelled."""
@@ -91,6 +93,7 @@ class Repairs:
             while True:
                 await trio.sleep(_CHECK_S)
                 await self._find_damage()
+                self._count_again()
                 interval_s = self._interval_s()
                 led = [group for group in state.copies.values() if group.first and interval_s]
                 left = {
@@ -112,7 +115,18 @@ class Repairs:
             if lost & group.slots and not is_known:
                 self._mark(group, "cannot be read completely")
 
+    def _count_again(self) -> None:
+        """Starts a recount, as after a split, as soon as this node leads with an intact copy."""
+        for number in sorted(self._miscounted):
+            group = self._state.copies.get(number)
+            if group and group.is_serving and not (group.is_damaged or group.log.is_estimate):
+                self._miscounted.remove(number)
+                group.log.doubt_counts()
+                self._state.review()
+                self._request_tick()
+
     def _mark_different(self, group: Group) -> None:
+        self._miscounted.add(group.number)
         if not (group.is_damaged and group.is_different):
             self._state.set_different(group, True)
             why = f"differs from the others, and needs a safety copy of the slots {group.slots}"
@@ -232,6 +246,7 @@ class Repairs:
             text = "The copy of partition %d on %s differs in %d slots, beginning with %s"
             logger.warning(text, number, name, len(slots), slots[:_SLOTS_SHOWN])
             if name in state.links:
+                self._miscounted.add(number)
                 self._post(state.links[name], Differs(number))
             elif name == state.name and group.log is log:
                 self._mark_different(group)

@@ -510,6 +510,7 @@ async def test_one_safety_copy_has_the_keys_that_several_repairs_discard(
         for partition in KEYS:
             await repair(autojump_clock, servers, partition)
             await servers.ask(1, *[f"SET {key} {partition}" for key in LATER])
+            await trio.sleep(1)  # a follower that lacks these writes would not be compared
         assert keys_of(servers[number].engine) == set(LATER)
         assert not servers[2].files.subdirectories
         (copy,) = servers[number].files.subdirectories.values()
