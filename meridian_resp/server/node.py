@@ -101,7 +101,7 @@ def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
             not configured.
     """
     if is_uncounted(engine.store):
-        logger.warning("Counting the keys, because the loss of a table was accepted")
+        logger.warning("Counting the keys after `meridian-ctl sstable repair --accept-loss`")
         try:
             (recount_partitions if has_only_partitions(engine.store) else recount)(engine.store)
         except StorageError as error:
