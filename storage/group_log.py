@@ -56,7 +56,7 @@ class GroupLog:
         cluster: id of the cluster in which the group was created.
         slots: the partition's slots as of `applied`.
         is_estimate: `counts` is not exact, because the keys were not counted since a split.
-        doubted_index: `applied` at the last call of `doubt_counts`.
+        doubted_index: `last` at the last call of `doubt_counts`.
         children: groups that were split off by `take`. The caller removes them from the list.
         split_index: no waiting entry after this index is a split.
         start: the entries after this index can be read. Of entry `start`, only the term is kept.
@@ -159,7 +159,7 @@ class GroupLog:
 
     def doubt_counts(self) -> None:
         """Makes `counts` an estimate on this node. If it is the leader, it counts the keys."""
-        self.is_estimate, self.doubted_index = True, self.applied
+        self.is_estimate, self.doubted_index = True, self.last
 
     def add(self, entry: bytes) -> None:
         """Adds an appended entry. It replaces the entries from its index on."""

@@ -177,7 +177,8 @@ class Snapshots:
         Later writes change the estimate and the true number alike, so the difference stays.
         That is not true of the writes before `GroupLog.doubt_counts`.
         """
-        async with self.checkpoint(log, log.doubted_index) as checkpoint:
+        index = min(log.doubted_index, log.applied)  # waiting entries may have been replaced
+        async with self.checkpoint(log, index) as checkpoint:
             keyspace, keys, expiring = checkpoint.state.counts
             prefix = keyspace.to_bytes(4, "big")
             tables = [self._tables.table(part.table.number) for part in checkpoint.inputs]

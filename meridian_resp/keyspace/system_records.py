@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from meridian_resp.keyspace.kinds import Kind
+from storage.entry_format import EntryKind, decode_effects, decode_header
 from storage.errors import CorruptionError
 from storage.group_state import key_ranges
 from storage.keys import SYSTEM_PREFIX, is_metadata_key, keyspace_id_of, system_key
@@ -213,7 +214,7 @@ def recount_partitions(store: Store) -> None:
     are not durable yet, so the keys count as uncounted until a later start needs no new mark.
     """
     logs = store.group_logs.logs.values()
-    low = [log for log in logs if not log.is_estimate and _keys_of(log, store) > log.counts.keys]
+    low = [log for log in logs if not log.is_estimate and _has_uncounted_keys(log, store)]
     for log in low:
         log.doubt_counts()
     if not low:
@@ -230,13 +231,24 @@ def _is_in_use(store: Store) -> Callable[[int], bool]:
     return lambda number: number in listed or number >= next_id
 
 
-def _keys_of(log: GroupLog, store: Store) -> int:
-    keyspace = log.counts.keyspace
-    return sum(
-        not is_tombstone(record) and is_metadata_key(key) and keyspace_id_of(key) == keyspace
+def _has_uncounted_keys(log: GroupLog, store: Store) -> bool:
+    """Returns whether the count is too low now, or will be after the waiting entries."""
+    counts, last = log.counts, log.last_counts()
+
+    def is_key(key: bytes, record: bytes | None) -> bool:
+        if record is None or is_tombstone(record):
+            return False
+        return is_metadata_key(key) and keyspace_id_of(key) == counts.keyspace
+
+    keys = sum(
+        is_key(key, record)
         for part in key_ranges(log.slots)
         for key, record in store.scan(part.start, part.end)
     )
+    writes = [entry for entry in log.waiting if decode_header(entry).kind == EntryKind.EFFECTS]
+    effects = dict(effect for entry in writes for effect in decode_effects(entry))
+    added = sum(is_key(key, new) - is_key(key, store.get(key)) for key, new in effects.items())
+    return keys > counts.keys or (last.keyspace == counts.keyspace and keys + added > last.keys)
 
 
 def _payload(record: bytes, size: int) -> bytes:

@@ -95,13 +95,19 @@ def test_keys_that_are_back_in_a_partition_are_counted(tmp_path: Path) -> None:
             assert any("Counting the keys" in text for text in node.server.log) == is_counting
 
 
-def test_the_count_of_a_partition_includes_writes_that_were_not_flushed(tmp_path: Path) -> None:
-    """The log has deleted lost keys, so the error of the count is not that of the tables."""
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_the_count_of_a_partition_includes_writes_that_were_not_flushed(
+    tmp_path: Path, end: str
+) -> None:
+    """The log has deleted lost keys, so the error of the count is not that of the tables.
+
+    After a crash, that entry is not applied yet when the node counts the keys.
+    """
     with cluster_of(tmp_path, 1, options=("--cluster-bootstrap", "yes")) as (node,):
         wait_until(lambda: node.ask("SET {a}back 1") == b"+OK", 60, "the cluster is formed")
         assert node.ask("SAVE", "DEL {a}back", "MSET {a}1 1 {a}2 2", "SAVE") == b"+OK"
         assert node.ask("DEL {a}1 {a}2") == b":2"
-        node.stop()
+        getattr(node, end)()
         (table := max(node.directory.glob("*.sst"))).unlink()
         assert accept_loss(table) == 0
         node.start()
