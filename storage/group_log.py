@@ -55,7 +55,7 @@ class GroupLog:
         group: number of the group, the same on all nodes.
         cluster: id of the cluster in which the group was created.
         slots: the partition's slots as of `applied`.
-        is_estimate: `counts` is not exact, because the keys were not counted since a split.
+        is_estimate: `counts` is not exact, because no count has followed a split or repair.
         doubted_index: `last` at the last call of `doubt_counts`.
         children: groups that were split off by `take`. The caller removes them from the list.
         split_index: no waiting entry after this index is a split.

@@ -90,7 +90,7 @@ class Result(msgspec.Struct, tag=True):
         settings: the new ones, from the first worker after a change.
         slots: those whose keys the reply counts; None if it counts no keys.
         slots_wanted: how many slots all workers must lead; 0 if the cluster has other nodes.
-        is_estimate: the keys of some of these slots were not counted since a split.
+        is_estimate: the keys of some of these slots were not counted since a split or repair.
     """
 
     call: int
