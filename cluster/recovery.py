@@ -466,15 +466,18 @@ class Recovery:
         # The only voter of a cluster records its start before any other node can answer.
         if not has_diverged(current, successor, ignored=state.generation.nonce):
             return False
+        self._log_refusal(
+            successor,
+            f"This node does not follow cluster {successor.cluster}, which was recovered from "
+            f"another history of cluster {current.cluster}. The two clusters may have "
+            'different writes. See "Diverged histories" in docs/cluster.md',
+        )
+        return True
+
+    def _log_refusal(self, successor: ClusterMap, text: str) -> None:
         if self._refused != successor.cluster:
             self._refused = successor.cluster
-            state.outbox.log(
-                logging.ERROR,
-                f"This node does not follow cluster {successor.cluster}, which was recovered from "
-                f"another history of cluster {current.cluster}. The two clusters may have "
-                'different writes. See "Diverged histories" in docs/cluster.md',
-            )
-        return True
+            self._state.outbox.log(logging.ERROR, text)
 
     def _follow(self, successor: ClusterMap, sender: NodeId) -> None:
         state, current = self._state, self._state.map
@@ -486,14 +489,12 @@ class Recovery:
         elif epoch is not None:
             if current.epoch <= epoch:
                 self._switch_to(successor, None)
-            elif self._refused != successor.cluster:
-                self._refused = successor.cluster
-                state.outbox.log(
-                    logging.ERROR,
-                    f"Cluster {successor.cluster} was recovered from epoch {epoch} of this "
-                    f"cluster, which has reached epoch {current.epoch}. This node does not "
-                    "follow it",
-                )
+                return
+            self._log_refusal(
+                successor,
+                f"Cluster {successor.cluster} was recovered from epoch {epoch} of this cluster, "
+                f"which has reached epoch {current.epoch}. This node does not follow it",
+            )
 
     def _switch_to(
         self, successor: ClusterMap, group: DurableGroup | None, *answers: Answered
