@@ -12,15 +12,15 @@ from tools.ctl.__main__ import main
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-WRITE = "return redis.call('set', '{' .. KEYS[1] .. '}' .. ARGV[1], 1)"
+WRITE = "return redis.call('set', KEYS[1] .. ARGV[1], 1)"
 
 
 def test_a_user_of_one_node_is_restricted_on_all_leaders(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3, options=PATIENT) as nodes:
         form(nodes)
-        assert nodes[0].ask("ACL SETUSER app on >secret ~k* ~*}own +eval +set +get") == b"+OK"
+        assert nodes[0].ask("ACL SETUSER app on >secret ~{*} ~*}own +eval +set +get") == b"+OK"
         with redis.Redis(port=nodes[0].port, username="app", password="secret") as client:
-            for key in (f"k{number}" for number in range(20)):
+            for key in [node.led_keys()[0] for node in nodes]:
                 assert client.eval(WRITE, 1, key, "own") == b"OK"
                 with pytest.raises(redis.ResponseError, match="can't access"):
                     client.eval(WRITE, 1, key, "foreign")
