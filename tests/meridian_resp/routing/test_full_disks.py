@@ -382,7 +382,7 @@ async def test_flushall_makes_room_while_no_compaction_fits(autojump_clock: Cloc
         for _ in range(20):  # another program takes what the backlog gives up
             for number in (1, 2, 3):
                 files = servers[number].files
-                files.capacity = sum(map(files.size, files.names())) + 250_000
+                files.capacity = sum(map(files.size, files.names())) + 280_000  # one flush
             await trio.sleep(0.1)
         await trio.sleep(5)
         assert all(servers[number].engine.statistics().compaction_failures for number in (1, 2, 3))
