@@ -119,7 +119,12 @@ class Database:
 
     @property
     def may_have_keys(self) -> bool:
-        """False if there is certainly no key. After a split, `count` is an estimate."""
+        """False if there is certainly no key. The `count` of a partition can be too low."""
+        return self.count > 0
+
+    @property
+    def expects_keys(self) -> bool:
+        """False if the keys were counted and there was none."""
         return self.count > 0
 
     def storage_key(self, key: bytes) -> bytes:

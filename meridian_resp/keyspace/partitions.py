@@ -37,7 +37,7 @@ PartitionWrite = tuple[int, list[tuple[bytes, bytes]], list[KeyCounts]]
 class PartitionDatabase(Database):
     """The keys of a partition. After a split, several partitions share a keyspace id."""
 
-    __slots__ = ("ranges",)
+    __slots__ = ("_first_keyspace_id", "ranges")
 
     log: GroupLog
 
@@ -47,10 +47,17 @@ class PartitionDatabase(Database):
         counts = log.counts
         super().__init__(state, 0, counts.keyspace, WriteBatch(), log)
         self.ranges = ranges
+        self._first_keyspace_id = counts.keyspace
         self.count, self.expiring = counts.keys, counts.expiring
 
     @property
     def may_have_keys(self) -> bool:
+        # An earlier leader may have counted on a copy that differed from this one. So the count
+        # proves nothing unless this leader has emptied the partition.
+        return self.count > 0 or self.keyspace_id == self._first_keyspace_id
+
+    @property
+    def expects_keys(self) -> bool:
         return self.count > 0 or self.log.is_estimate
 
     def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
@@ -90,6 +97,10 @@ class NodeDatabase(Database):
     @property
     def may_have_keys(self) -> bool:
         return any(part.may_have_keys for part in self._partitions.led)
+
+    @property
+    def expects_keys(self) -> bool:
+        return any(part.expects_keys for part in self._partitions.led)
 
     def load(self, key: bytes, storage_key: bytes | None = None) -> Live:
         """See `Database.load`. Keys of other nodes do not exist here."""

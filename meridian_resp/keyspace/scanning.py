@@ -238,6 +238,7 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     Keys in slots with few keys are more likely. If the first search in storage finds no key, for
     example among the records left by FLUSHDB, the key is chosen from the cache. During CLIENT
     PAUSE, or while the log cannot be written, the search gives up after ten thousand expired keys.
+    It also gives up that early in partitions whose counts are 0.
     """
     if not database.may_have_keys:
         return None
@@ -248,7 +249,7 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     # If expired keys cannot be deleted, they would be visited again in every call.
     state = database.state
     are_kept = state.is_paused or not state.may_log or state.keeps_expired
-    bound = EXAMINED_MAX if are_kept else None
+    bound = None if database.expects_keys and not are_kept else EXAMINED_MAX
     return _key_near(database, rng, 0, bound) if key is None else key
 
 

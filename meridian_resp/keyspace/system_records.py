@@ -209,9 +209,9 @@ def recount(store: Store) -> int:
 def recount_partitions(store: Store) -> None:
     """Marks the counts that are too low as estimates, which the leader of a partition corrects.
 
-    SCAN and FLUSHALL skip a partition whose count is 0. A count that is too high stays, because
-    the correction goes to all replicas, and the others may still have the lost keys. The marks
-    are not durable yet, so the keys count as uncounted until a later start needs no new mark.
+    A count that is too high stays, because the correction goes to all replicas, and the others
+    may still have the lost keys. The marks are not durable yet, so the keys count as uncounted
+    until a later start needs no new mark.
     """
     logs = store.group_logs.logs.values()
     low = [log for log in logs if not log.is_estimate and _has_uncounted_keys(log, store)]

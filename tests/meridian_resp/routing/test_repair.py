@@ -96,18 +96,35 @@ async def test_a_copy_that_differs_is_replaced(
 async def test_keys_are_counted_again_after_a_difference(
     number: int, autojump_clock: Clock
 ) -> None:
-    """A leader has deleted a key that only its copy had. SCAN skips a count of 0."""
+    """A leader has deleted a key that only its copy had."""
     async with joined() as servers:
         corrupt(servers, 1, encode_string(1, b"invented"))
         await servers.ask(1, f"SET {{{A}}}kept 1", f"DEL {A}")
         await trio.sleep(1)
         corrupt(servers, number, encode_string(1, b"invented"))
-        assert await servers.ask(2, "KEYS *") == []
+        assert servers[1].engine.groups.logs[1].counts.keys == 0
         assert await compare(servers) == {"equal": 2, "wrong": 1}
         await wait_until(autojump_clock, lambda: repaired(servers)[number - 1])
         await trio.sleep(10)
         assert await servers.ask(2, "KEYS *") == [f"{{{A}}}kept"]
         assert [servers[one].engine.groups.logs[1].counts.keys for one in KEYS] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+async def test_a_count_that_is_too_low_hides_no_key(fails_over: bool, autojump_clock: Clock) -> None:
+    async with joined() as servers:
+        corrupt(servers, 1, encode_string(1, b"invented"))
+        kept = f"{{{A}}}kept"
+        await servers.ask(1, f"SET {kept} 1", f"DEL {A}")
+        await trio.sleep(1)
+        if fails_over:
+            servers.kill(1)
+            await trio.sleep(10)
+        assert servers[2].engine.groups.logs[1].counts.keys == 0
+        assert await servers.ask(2, "KEYS *") == [kept]
+        assert await servers.ask(2, "RANDOMKEY") == kept
+        assert await servers.ask(2, "FLUSHALL") == "OK"
+        assert await servers.ask(2, f"GET {kept}") is None
 
 
 async def test_nothing_is_replaced_without_a_majority(autojump_clock: Clock) -> None:

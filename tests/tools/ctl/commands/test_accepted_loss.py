@@ -78,7 +78,6 @@ def test_a_cluster_node_starts_afterwards(tmp_path: Path) -> None:
 
 
 def test_keys_that_are_back_in_a_partition_are_counted(tmp_path: Path) -> None:
-    """SCAN and FLUSHALL skip a partition whose count is 0."""
     with cluster_of(tmp_path, 1, options=("--cluster-bootstrap", "yes")) as (node,):
         wait_until(lambda: node.ask("SET back 1") == b"+OK", 60, "the cluster is formed")
         assert node.ask("SAVE", "DEL back", "SAVE") == b"+OK"
