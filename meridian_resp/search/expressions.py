@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import operator
 import re
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import partial
 from itertools import chain, islice
 from types import GeneratorType
@@ -288,12 +288,20 @@ def _in_slices(costs: _Costs, budget: Budget) -> Steps[Value]:
 
 
 def parse_expression(text: bytes) -> Expression:
-    tokens = _TOKEN.findall(text.strip()) if len(text) <= _BYTES_MAX else None
+    tokens = list(_tokens(text)) if len(text) <= _BYTES_MAX else None
     if tokens is None or len(tokens) > _TOKENS_MAX:
         raise CommandError("ERR The expression is too long")
     names = [unescape(token[1:]) for token in tokens if token.startswith(b"@")]
     parser = _Parser(tokens)
     return Expression(parser.parse(), names, text, parser.levels)
+
+
+def _tokens(text: bytes) -> Iterator[bytes]:
+    """Ends at a quote that is not closed, because each further one would scan the rest again."""
+    for found in _TOKEN.finditer(text.strip()):
+        yield found[1]
+        if found[1] in (b"'", b'"'):
+            return
 
 
 def _constant(value: Value) -> _Program:

@@ -49,6 +49,13 @@ def test_the_work_of_an_expression_for_one_row_is_limited(
     assert reply == expected or (isinstance(reply, Error) and expected in reply)
 
 
+@pytest.mark.parametrize("quote", ["'", '"'])
+def test_an_expression_is_not_read_beyond_an_open_quote(client: Searcher, quote: str) -> None:
+    """Seeking the end of a string from each of the further quotes would take quadratic time."""
+    reply = client.ask(["FT.AGGREGATE", "i", "*", "FILTER", "1 " + f"{quote}\\" * 1000])
+    assert reply == f"Syntax error in an expression near '{quote}'"
+
+
 @pytest.mark.parametrize(
     ("start", "term"),
     [
