@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final
@@ -31,6 +32,13 @@ MATCHES_MAX = 1_000_000
 _REGEX_BYTES_MAX: Final = 1024
 _REGEX_MEMORY_BYTES_MAX: Final = 1 << 20
 _CACHED_REGEXES_MAX: Final = 32
+#: RE2 joins adjacent repetitions such as `a{0,1000}`, and compiles the result in quadratic time.
+#: This limits the sum of their upper bounds.
+_REPETITIONS_MAX: Final = 2000
+_UPPER_BOUND: Final = re.compile(r"\{[0-9]+,([0-9]+)\}")
+#: Unicode classes and repetitions are slow to compile, even if the program does not contain them.
+_SLOW_PART: Final = re.compile(r"\\[pP]|\{")
+_SLOW_PART_STEPS: Final = 400
 #: In the worst case, a search takes time in proportion to the length of the string times the size
 #: of the compiled expression. This limits the product, because a search cannot be divided.
 _SEARCH_COST_MAX: Final = 32 << 20
@@ -233,7 +241,10 @@ def _matches(work: Meter, string: Json, pattern: Json) -> Steps[bool]:
     size = regex.programsize
     if size * len(data) > _SEARCH_COST_MAX:
         raise CommandError(TOO_MUCH_WORK)
-    compiling = 100 + size if _compile.cache_info().misses > misses else 0
+    compiling = 0
+    if _compile.cache_info().misses > misses:
+        slow_parts = len(_SLOW_PART.findall(pattern))
+        compiling = 100 + size + 4 * len(pattern) + _SLOW_PART_STEPS * slow_parts
     if work.spend(5 + compiling + size * len(data) // BYTES_PER_STEP):
         yield
     return regex.search(data) is not None
@@ -247,6 +258,8 @@ def _compile(pattern: str) -> Any:
     data, options = pattern.encode(), re2.Options()
     if len(data) > _REGEX_BYTES_MAX:
         raise CommandError(f"ERR regular expression is longer than {_REGEX_BYTES_MAX} bytes")
+    if sum(map(int, _UPPER_BOUND.findall(pattern))) > _REPETITIONS_MAX:
+        raise CommandError(f"ERR regular expression has more than {_REPETITIONS_MAX} repetitions")
     options.max_mem, options.never_capture = _REGEX_MEMORY_BYTES_MAX, True
     options.log_errors = False
     try:

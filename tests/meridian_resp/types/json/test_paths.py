@@ -197,6 +197,21 @@ def test_regular_expressions_do_not_backtrack() -> None:
     assert "longer than" in client.ask(f"JSON.GET k $[?(@=~'{'a' * 2000}')]")
 
 
+def test_the_repetitions_of_a_regular_expression_are_limited() -> None:
+    client = Client()
+    client.call("JSON.SET", "k", "$", '["aba"]')
+    assert client.ask("JSON.GET k $[?(@=~'^a{0,1000}ba{1,1000}$')]") == '["aba"]'
+    assert "repetitions" in client.ask(f"JSON.GET k $[?(@=~'{'a{0,1000}' * 3}')]")
+
+
+def test_compiling_counts_as_work_even_if_the_program_is_small() -> None:
+    client = Client()
+    patterns = [r"\pN{0}" * 100 + str(number) for number in range(9)]
+    client.call("JSON.SET", "k", "$", json.dumps(patterns))
+    assert str(*client.ask("MULTI", "JSON.GET k $[?('7'=~@)]", "EXEC")) == TOO_MUCH_ATOMIC_WORK
+    assert json.loads(client.ask("JSON.GET k $[?('7'=~@)]")) == [patterns[7]]
+
+
 @pytest.mark.parametrize(
     ("commands", "first"),
     [
