@@ -124,7 +124,7 @@ class Arrange:
             kept += ranking.add(entries)
             if min(total_bytes, kept * largest_bytes) > budget.bytes_max:
                 raise TooLarge
-            if budget.spend(4 * _SORTED_AT_ONCE):
+            if budget.spend(10 + 4 * len(entries) * len(self.order)):
                 yield
         ordered = []
         for _, (_, _, row) in zip(range(end), ranking.drain(), strict=False):
@@ -215,8 +215,9 @@ class Reducer:
         rank = max(math.ceil(self.share * len(numbers)), 1)
         ranking = Ranking(rank)
         for start in range(0, len(numbers), _SORTED_AT_ONCE):
-            ranking.add(zip(numbers[start : start + _SORTED_AT_ONCE]))
-            if budget.spend(_SORTED_AT_ONCE):
+            part = numbers[start : start + _SORTED_AT_ONCE]
+            ranking.add(zip(part))
+            if budget.spend(10 + len(part)):
                 yield
         ordered = ranking.drain()
         for _ in range(rank - 1):

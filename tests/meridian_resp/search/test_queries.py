@@ -415,3 +415,18 @@ def test_addscores_gives_rows_the_scores_of_a_search(shop: Searcher) -> None:
     rows = shop.ask("FT.AGGREGATE i run ADDSCORES SORTBY 2 @__score DESC")[1:]
     assert len(rows) == 2
     assert [float(row[1]) for row in rows] == pytest.approx([*map(float, scores)])
+
+
+@pytest.fixture(scope="module")
+def numbers() -> Searcher:
+    """Has a document for each `n` from 0 to 999."""
+    client = Searcher()
+    client.ask("FT.CREATE i SCHEMA n NUMERIC", *[["HSET", n, "n", n] for n in range(1000)])
+    assert client.ask("FT.SEARCH i * LIMIT 0 0") == [1000]
+    return client
+
+
+@pytest.mark.parametrize("reducer", ["FIRST_VALUE 3 n BY n", "QUANTILE 2 n 0.5"])
+def test_small_groups_count_as_little_work(numbers: Searcher, reducer: str) -> None:
+    query = f"FT.AGGREGATE i * GROUPBY 1 n REDUCE {reducer} LIMIT 0 0"
+    assert numbers.ask("MULTI", query, "EXEC") == [[1000]]
