@@ -17,7 +17,9 @@ from meridian_resp.search.expressions import Expression, Value, number_in
 from meridian_resp.search.rows import ROW_BYTES, Items, Ranking, Row, position, value_bytes
 from meridian_resp.search.words import fold_case
 
-_OF_NUMBERS: Final = frozenset({"SUM", "AVG", "MIN", "MAX", "STDDEV", "QUANTILE"})
+#: They ignore NaN, which has no place in the order.
+_OF_ORDER: Final = frozenset({"MIN", "MAX", "QUANTILE"})
+_OF_NUMBERS: Final = _OF_ORDER | {"SUM", "AVG", "STDDEV"}
 _OF_DISTINCT: Final = frozenset({"COUNT_DISTINCT", "COUNT_DISTINCTISH", "TOLIST"})
 _SORTED_AT_ONCE: Final = 200
 #: What SORTBY keeps without MAX and LIMIT, as in RediSearch.
@@ -30,6 +32,11 @@ Draw: TypeAlias = Callable[[int], int]
 
 def property_name(given: bytes) -> bytes:
     return given.removeprefix(b"@")
+
+
+def _with_one_nan(value: Value) -> Value:
+    """Sets and dictionaries take two NaNs as equal only if they are the same object."""
+    return math.nan if isinstance(value, float) and math.isnan(value) else value
 
 
 @attrs.frozen
@@ -52,7 +59,7 @@ class Apply:
             value = yield from expression.evaluate(row.values, budget)
             if self.name is not None:
                 budget.hold(value_bytes(value))
-                row.values[self.name] = value
+                row.values[self.name] = _with_one_nan(value)
                 if row.content:
                     row.content.pop(self.name, None)
             if self.name is not None or value:
@@ -161,14 +168,16 @@ class Reducer:
         if self.function in _OF_DISTINCT:
             return (yield from self._count_distinct(rows, budget))
         numbers: list[float] = []
+        takes_nan = self.function not in _OF_ORDER
         for row in rows:
-            if (number := number_in(row.values.get(self.source))) is not None:
+            number = number_in(row.values.get(self.source))
+            if number is not None and (takes_nan or not math.isnan(number)):
                 numbers.append(number)
             if budget.spend(2):
                 yield
         if self.function == "QUANTILE" and numbers:
             return (yield from self._quantile(numbers, budget))
-        return self._of_numbers(numbers)
+        return _with_one_nan(self._of_numbers(numbers))
 
     def _distinct(self, rows: list[Row], budget: Budget) -> Steps[Items]:
         items, seen = Items(), set()

@@ -430,3 +430,19 @@ def numbers() -> Searcher:
 def test_small_groups_count_as_little_work(numbers: Searcher, reducer: str) -> None:
     query = f"FT.AGGREGATE i * GROUPBY 1 n REDUCE {reducer} LIMIT 0 0"
     assert numbers.ask("MULTI", query, "EXEC") == [[1000]]
+
+
+def test_nan_is_one_value(numbers: Searcher) -> None:
+    start = "FT.AGGREGATE i '@n:[0 2]' APPLY 0/0 AS x"
+    assert numbers.ask(f"{start} GROUPBY 1 x REDUCE COUNT 0 AS c") == [1, ["x", "nan", "c", "3"]]
+    reducers = "REDUCE COUNT_DISTINCT 1 x AS c REDUCE TOLIST 1 x AS l"
+    assert numbers.ask(f"{start} GROUPBY 0 {reducers}") == [1, ["c", "1", "l", ["nan"]]]
+    assert numbers.ask(f"{start} GROUPBY 1 n REDUCE AVG 1 x AS y GROUPBY 1 y") == [1, ["y", "nan"]]
+
+
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+def test_reducers_that_compare_ignore_nan(numbers: Searcher, order: str) -> None:
+    assert numbers.ask(
+        f"FT.AGGREGATE i '@n:[0 6]' SORTBY 2 n {order} APPLY sqrt(@n-2)*0+@n AS x GROUPBY 0 "
+        "REDUCE MIN 1 x AS a REDUCE QUANTILE 2 x 0.5 AS b REDUCE MAX 1 x AS c REDUCE SUM 1 x AS d"
+    ) == [1, ["a", "2", "b", "4", "c", "6", "d", "nan"]]
