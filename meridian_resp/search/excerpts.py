@@ -86,8 +86,7 @@ class Excerpt:
             return (yield from self._marked(text, hits, 0, len(text), budget))
         if not hits:
             size = _WORD_BYTES * (self.summary.passages * self.summary.words + 1)
-            head = text if len(text) <= size else text[:size].rstrip(_LETTERS) or text[:size]
-            return (yield from _with_single_spaces(head, budget)).rstrip()
+            return (yield from _with_single_spaces(_head(text, size), budget)).rstrip()
         passages, pieces = (yield from _best_passages(hits, self.summary.passages, budget)), []
         for number, passage in enumerate(passages):
             least = passages[number - 1][-1].end if number else 0
@@ -133,6 +132,14 @@ class Excerpt:
             if budget.spend(2 + size // 256):
                 yield
         return bytes(marked) + text[start:end]
+
+
+def _head(text: bytes, size: int) -> bytes:
+    """Cuts a text between words, or else between characters of UTF-8."""
+    if len(text) <= size:
+        return text
+    end = next((at for at in range(size, size - 4, -1) if text[at] & 0xC0 != 0x80), size)
+    return text[:size].rstrip(_LETTERS) or text[:end]
 
 
 def _with_single_spaces(text: bytes, budget: Budget) -> Steps[bytes]:

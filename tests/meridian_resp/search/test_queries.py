@@ -446,3 +446,13 @@ def test_reducers_that_compare_ignore_nan(numbers: Searcher, order: str) -> None
         f"FT.AGGREGATE i '@n:[0 6]' SORTBY 2 n {order} APPLY sqrt(@n-2)*0+@n AS x GROUPBY 0 "
         "REDUCE MIN 1 x AS a REDUCE QUANTILE 2 x 0.5 AS b REDUCE MAX 1 x AS c REDUCE SUM 1 x AS d"
     ) == [1, ["a", "2", "b", "4", "c", "6", "d", "nan"]]
+
+
+@pytest.mark.parametrize(
+    ("text", "head"), [("a" + "日" * 9, "a日日日"), ("a" + "😀" * 9, "a😀😀")]
+)
+def test_a_summary_does_not_end_inside_a_character(text: str, head: str) -> None:
+    client = Searcher()
+    client.ask("FT.CREATE i SCHEMA t TEXT", ["HSET", "d", "t", text.encode()])
+    _, _, (_, found) = client.ask("FT.SEARCH i * SUMMARIZE FRAGS 1 LEN 1")
+    assert found.encode("latin-1") == head.encode()
