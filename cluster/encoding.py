@@ -44,7 +44,7 @@ def decode(data: bytes | memoryview, kind: type[_T]) -> _T:
     """Decodes a value of this type, or raises `EncodingError`."""
     try:
         value: _T = _decoder(kind).decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as failure:
+    except (ValueError, RecursionError) as failure:  # msgspec raises more than `DecodeError`
         raise EncodingError(str(failure)) from failure
     return value
 

@@ -283,5 +283,5 @@ def decode_message(data: bytes) -> PeerMessage:
         return _DECODER.decode(data)
     except msgspec.ValidationError as failure:
         raise WireError("message") from failure
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as failure:
+    except (ValueError, RecursionError) as failure:  # msgspec raises more than `DecodeError`
         raise WireError("msgpack") from failure

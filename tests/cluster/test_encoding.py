@@ -93,6 +93,8 @@ def test_garbage_is_refused(garbage: bytes) -> None:
 
 
 _HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0)
+#: The last nanosecond of the year 9999 as a msgpack timestamp. The decoder rounds it up.
+YEAR_10000 = bytes.fromhex("c70cff 3b9ac9ff 0000003afff4417f")
 
 
 @pytest.mark.parametrize(
@@ -121,6 +123,7 @@ _HEARTBEAT = Heartbeat(source=node_id(0), target=node_id(1), term=1, commit=0)
         (encode(msgspec.structs.replace(_HEARTBEAT, term=NUMBER_MAX + 1)), Message, "<="),
         (b"\x91" * 100_000, ClusterMap, "."),
         (encode(["host"])[:-2] + b"\xff\xfe", Endpoint, "."),
+        (YEAR_10000, NodeId, "."),
     ],
 )
 def test_wrong_values_are_refused_by_name(data: bytes, kind: Any, reason: str) -> None:

@@ -23,6 +23,7 @@ from cluster.transport.messages import (
     encode_message,
 )
 from tests.cluster.metadata.maps import CLUSTER, first_map, node_id
+from tests.cluster.test_encoding import YEAR_10000
 
 N1 = node_id(1)
 
@@ -56,8 +57,9 @@ def test_fields_of_a_later_version_are_ignored() -> None:
     [
         msgspec.msgpack.encode([14, b"a" * 16, "??", False]).replace(b"??", b"\xff\xfe"),
         b"\x93\x0a\x01" + b"\x91" * 1_000_000 + b"\x01",
+        b"\x92\x0d" + YEAR_10000,
     ],
-    ids=["text that is no UTF-8", "lists in lists in lists"],
+    ids=["text that is no UTF-8", "lists in lists in lists", "a timestamp in place of an id"],
 )
 def test_all_decoder_errors_become_wire_errors(data: bytes) -> None:
     with pytest.raises(WireError, match="msgpack"):
