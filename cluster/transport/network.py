@@ -125,12 +125,12 @@ def own_address_towards(peers: Iterable[str], family: socket.AddressFamily) -> s
     for address in (*peers, _ANYWHERE_IPV6 if is_ipv6 else _ANYWHERE):
         if family_of(address) != family:
             continue
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            try:
+        try:
+            with socket.socket(family, socket.SOCK_DGRAM) as probe:
                 probe.connect((address, _ANY_PORT))
                 return str(probe.getsockname()[0])
-            except OSError:
-                continue  # no route
+        except OSError:
+            continue  # no route, or no free descriptor
     return "::1" if is_ipv6 else "127.0.0.1"
 
 

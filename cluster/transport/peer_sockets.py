@@ -394,11 +394,17 @@ class PeerSockets:
         self._mark_dirty(link)
 
     def _greet(self, link: Link, now: float) -> None:
-        if self._learns_address:
+        if self._can_learn_from(link):
             link.core.announce(self._endpoint_on(link))
         link.state = LinkState.GREETING
         link.expires_at = now + self._options.handshake_timeout_s
         self._wake_at(link.expires_at)
+
+    def _can_learn_from(self, link: Link) -> bool:
+        """A node listens on one address family, but can dial peers of both."""
+        own_family = family_of(self.identity.endpoint.host)
+        is_other_family = link.is_outgoing and family_of(link.address) != own_family
+        return self._learns_address and not is_other_family
 
     def _endpoint_on(self, link: Link) -> Endpoint:
         """Returns this node's endpoint as the peer sees it, unless an address is configured."""
@@ -413,8 +419,10 @@ class PeerSockets:
         """Replaces this node's loopback address if the peer is on another machine."""
         own = self.identity.endpoint
         is_elsewhere = is_numeric(other.host) and not other.is_loopback
-        if self._learns_address and own.is_loopback and is_elsewhere:
-            host = own_address_towards([other.host], family_of(other.host))
+        family = family_of(other.host)
+        is_same_family = family == family_of(own.host)
+        if self._learns_address and own.is_loopback and is_elsewhere and is_same_family:
+            host = own_address_towards([other.host], family)
             self.identity = evolve(self.identity, endpoint=Endpoint(host, own.port))
 
     def _come_up(self, link: Link, now: float) -> None:
@@ -431,7 +439,7 @@ class PeerSockets:
         link.created_ms = self._wall_ms()
         link.up_at = link.used_at = now
         self._pending.pop(link, None)
-        if self._learns_address:
+        if self._can_learn_from(link):
             self.identity = evolve(self.identity, endpoint=self._endpoint_on(link))
             self._has_link_address = True
         self._wake_at(now + self._options.keepalive_s)

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import errno
+import socket
 from itertools import pairwise
 
 import pytest
@@ -352,3 +354,33 @@ def test_a_node_learns_its_address_from_its_first_link(is_dialling: bool) -> Non
     assert group.nodes[1].peers.send(node.endpoint, ClaimsRequest(2))
     group.run()
     assert node.peers.identity.endpoint.host == "10.9.9.9"
+
+
+def test_a_node_learns_no_address_of_the_family_on_which_it_does_not_listen() -> None:
+    group = PeerGroup(1)
+    node = group.add(guess="127.0.0.1")
+    other = group.add(endpoint=Endpoint("fd00::3", PORT))
+    node.peers.learn_of(other.endpoint)
+    assert node.peers.identity.endpoint.host == "127.0.0.1"
+
+    assert node.peers.send(other.endpoint, ClaimsRequest(1))
+    (near,) = ends_of(group, node.endpoint.host)
+    near.host = "fd00::2"
+    group.run()
+    assert node.peers.identity.endpoint.host == other.links[0].endpoint.host == "127.0.0.1"
+
+    assert group.nodes[0].peers.send(node.endpoint, ClaimsRequest(2))
+    group.run()
+    assert node.peers.identity.endpoint == node.endpoint
+
+
+def test_a_node_without_free_descriptors_keeps_its_address(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fail(*arguments: object) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    node = PeerGroup(0).add(guess="127.0.0.1")
+    monkeypatch.setattr(socket, "socket", fail)
+    node.peers.learn_of(Endpoint("10.0.0.9", PORT))
+    assert node.peers.identity.endpoint.host == "127.0.0.1"
