@@ -151,7 +151,7 @@ class Claims:
         local.broadcast(claim)
         local.announce(member, previous)
         if not member.is_met and member.node not in local.greetings.values():
-            self._greet(member, _GREETINGS_MAX, now)
+            self.greet(member, _GREETINGS_MAX, now)
 
     def suspect(self, claim: Suspect, now: float) -> None:
         """Starts or confirms a suspicion."""
@@ -280,7 +280,7 @@ class Claims:
             member.is_met = True
             self._local.announce(member, member.status)
 
-    def _greet(self, member: Member, tries: int, now: float) -> None:
+    def greet(self, member: Member, tries: int, now: float) -> None:
         """Pings a node that is not in the map, to verify that it exists."""
         local = self._local
         if member.is_met or not tries or local.table.get(member.node) is not member:
@@ -291,7 +291,7 @@ class Claims:
 
         def again(at: float) -> None:
             local.greetings.pop(sequence, None)
-            self._greet(member, tries - 1, at)
+            self.greet(member, tries - 1, at)
 
         local.timers.at(now + _GREETING_S, again)
 
@@ -313,7 +313,7 @@ class Claims:
         local.broadcast(claim)
         local.announce(member, None)
         if not member.is_met and member.node not in local.greetings.values():
-            self._greet(member, _GREETINGS_MAX, now)
+            self.greet(member, _GREETINGS_MAX, now)
 
     def _held(self, node: NodeId, precedence: Precedence) -> Member | None:
         member = self._local.table.get(node)

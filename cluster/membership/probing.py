@@ -135,6 +135,8 @@ class Prober:
             messages.append(Suspect(target.node, target.precedence, local.node))
         local.send_packet(target.endpoint, messages)
         local.count("probes")
+        # The first greetings may all have been lost. Unlike a probe, a greeting cannot be guessed.
+        self._claims.greet(target, 1, now)
         timeout = local.awareness.scale(options.probe_timeout_s)
         local.timers.at(now + timeout, probe.on_timeout)
         local.timers.at(now + interval, lambda at: self._conclude(sequence, at))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from attrs import evolve
+
 from cluster.requests import Meet
-from tests.cluster.control.calm_world import CalmWorld, formed
+from tests.cluster.control.calm_world import CALM, CalmWorld, formed
 
 
 def test_a_new_node_has_contact_before_a_member_confirms_meet() -> None:
@@ -24,3 +26,15 @@ def test_new_nodes_have_contact_before_they_form_a_cluster() -> None:
     world.must(first, Meet((second.port.endpoint,)))
     world.run_until(lambda: len(second.state.live_members()) == 2)
     assert second.map is None and second.state.has_contact
+
+
+def test_a_node_joins_once_its_datagrams_get_through() -> None:
+    """The gossip port is open only for TCP at first. Probes succeed, so no node is suspected."""
+    world = formed()
+    new = world.world.add(world.options)
+    world.network.options = evolve(CALM, loss=1.0)
+    world.must(new, Meet((world.machines[0].port.endpoint,)))
+    world.run(15.0)
+    assert new.map is None
+    world.network.options = CALM
+    world.run_until(world.is_agreed)
