@@ -19,7 +19,7 @@ Additions to SWIM:
   another nonce, or a newer generation at another address while the known process is live.
 * Registered generations. The cluster map records the nonce of each member's last start. Only that
   generation or its direct successor is accepted, so a copy of an old data directory cannot replace
-  a member.
+  a member. It replaces a successor at the same address only by its own claim, not by gossip.
 * Nodes outside the map. If such a node is considered dead, an Alive directly from it is accepted
   with any generation. Otherwise one forged claim could keep it out of every cluster.
 * Other clusters. An Alive that names another cluster is rejected. If the map allows its
@@ -128,9 +128,7 @@ class Claims:
         if member is None:
             self._add_member(claim, now)
             return
-        replaces = self._is_registered(claim, member) or (
-            sender == node and self._is_unproven(member)
-        )
+        replaces = self._replaces(claim, member, sender)
         if self._is_other_process(member, claim) and not replaces:
             self._notice_conflict(member, claim, now)
             is_copy = claim.generation.number == member.generation.number
@@ -392,6 +390,15 @@ class Claims:
         """Returns whether the map has registered this generation or its predecessor."""
         known = self._local.starts.get(claim.node, 0)
         return known in (0, claim.generation.nonce, claim.metadata.follows)
+
+    def _replaces(self, claim: Alive, held: Member, sender: NodeId) -> bool:
+        """Returns whether a claim overrides the known generation, whatever its precedence."""
+        if sender == claim.node:
+            return self._is_registered(claim, held) or self._is_unproven(held)
+        # A process has ended if its successor runs at its address. The map may not have that yet.
+        is_successor = held.metadata.follows == claim.generation.nonce
+        has_ended = is_successor and held.endpoint == claim.endpoint
+        return self._is_registered(claim, held) and not has_ended
 
     def _is_registered(self, claim: Alive, held: Member) -> bool:
         """Returns whether the map prefers the claimed generation to the known one."""

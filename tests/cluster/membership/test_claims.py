@@ -302,6 +302,20 @@ def test_a_member_is_replaced_only_by_a_start_that_follows_the_one_in_the_map() 
         assert (held == nonce) == is_taken, (follows, nonce)
 
 
+@pytest.mark.parametrize("status", MemberStatus)
+def test_an_old_row_does_not_undo_a_restart_that_the_map_lacks(status: MemberStatus) -> None:
+    """The map cannot record the restart while the metadata log has no majority."""
+    node = LoneNode(2)
+    former, restarted = alive(A), alive(A, generation=2, nonce=8)
+    node.core.set_starts({A: former.generation.nonce, B: 0}, node.now)
+    metadata = replace(restarted.metadata, follows=former.generation.nonce)
+    node.hear(A, replace(restarted, metadata=metadata))
+    node.hear(B, SyncStates((SyncEntry(former, status, 1),)), is_stream=True)
+    assert (node.core.start_of(A), node.status(A)) == (8, ALIVE)
+    node.hear(A, former)
+    assert node.core.start_of(A) == former.generation.nonce, "the registered process still runs"
+
+
 def test_only_the_map_removes_other_nodes() -> None:
     node = LoneNode(2)
     node.core.set_starts({OWN: 0, A: 0, B: 0}, node.now)
