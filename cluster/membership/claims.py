@@ -297,14 +297,14 @@ class Claims:
         """Returns whether the map contains a node. Always true while there is no map."""
         return not self._local.starts or node in self._local.starts
 
-    def _is_crowded(self) -> bool:
-        """Returns whether the limit for nodes outside the map is reached."""
+    def _is_crowded_out(self, node: NodeId) -> bool:
+        """Returns whether a node is outside the map, and the limit for such nodes is reached."""
         local = self._local
-        return bool(local.starts) and len(local.table) >= len(local.starts) + STRANGERS_MAX
+        return not self._is_in_map(node) and len(local.table) >= len(local.starts) + STRANGERS_MAX
 
     def _add_member(self, claim: Alive, now: float) -> None:
         local = self._local
-        if self._is_crowded():
+        if self._is_crowded_out(claim.node):
             local.count("claims_crowded")
             return
         member = self._insert(claim, MemberStatus.ALIVE, now)
@@ -438,7 +438,7 @@ class Claims:
         is_old = entry.age_s >= local.options.dead_retention_s
         if is_old or local.is_foreign(claim.cluster) or not self._is_allowed_by_map(claim):
             return
-        if self._is_crowded():
+        if self._is_crowded_out(claim.node):
             return
         if local.table.is_quarantined(claim.node, now):
             return

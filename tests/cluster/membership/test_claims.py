@@ -1,12 +1,14 @@
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cluster.identity import COUNTER_MAX, Endpoint, Generation
-from cluster.membership.claims import UNTRACKED_SEQUENCE
+from cluster.identity import COUNTER_MAX, Endpoint, Generation, NodeId, new_id
+from cluster.membership.claims import STRANGERS_MAX, UNTRACKED_SEQUENCE
 from cluster.membership.events import (
     IdentityConflict,
     MemberChanged,
@@ -324,6 +326,15 @@ def test_only_the_map_removes_other_nodes() -> None:
     assert len(node.told(SelfRemoved)) == 1
     node.pass_time(3.0)
     assert list(node.sent(Ping))
+
+
+def test_nodes_outside_the_map_do_not_take_the_place_of_a_member() -> None:
+    node, rng = LoneNode(1), Random(7000)
+    node.core.set_starts({OWN: 0, A: 0, B: 0}, node.now)
+    strangers = [NodeId(new_id(rng)) for _ in range(2 * STRANGERS_MAX)]
+    node.hear(A, *(replace(alive(C), node=stranger) for stranger in strangers))
+    node.hear(B, alive(B))
+    assert (node.status(strangers[-1]), node.status(B)) == (None, ALIVE)
 
 
 def test_a_node_outside_the_map_must_reply_before_it_counts() -> None:
