@@ -161,6 +161,15 @@ def test_a_claim_against_oneself_is_refuted(claim: Claim) -> None:
     assert node.core.statistics().counts["refutations"] == 1
 
 
+def test_a_dead_node_that_sends_gets_the_claim_to_refute() -> None:
+    node = LoneNode(2)
+    node.hear(B, dead(0))
+    node.pass_time(60.0)
+    node.forget()
+    node.hear(A, Ping(1, OWN))
+    assert (endpoint_of(A), Dead(A, at(1, 0), OWN), False) in list(node.sent(Dead))
+
+
 def test_two_processes_with_one_id_are_noticed() -> None:
     for claim in (alive(A, 9, nonce=8), elsewhere(alive(A, 0, generation=2))):
         node = LoneNode(2)
@@ -231,6 +240,13 @@ def test_removed_ids_are_refused_until_the_end_of_quarantine() -> None:
     node.pass_time(60.0)
     node.hear(B, alive(A))
     assert node.status(A) is ALIVE
+
+
+def test_a_removed_node_does_not_return_as_a_dead_row() -> None:
+    node = LoneNode(2)
+    node.core.remove(A, node.now)
+    node.hear(B, SyncStates((SyncEntry(alive(A), DEAD, 5),)), is_stream=True)
+    assert node.status(A) is None
 
 
 def test_a_node_reports_a_claim_of_its_removal_and_continues() -> None:
@@ -316,6 +332,17 @@ def test_an_old_row_does_not_undo_a_restart_that_the_map_lacks(status: MemberSta
     assert (node.core.start_of(A), node.status(A)) == (8, ALIVE)
     node.hear(A, former)
     assert node.core.start_of(A) == former.generation.nonce, "the registered process still runs"
+
+
+def test_gossip_restores_the_registered_process_in_place_of_a_copy() -> None:
+    node = LoneNode(2)
+    original, copy = alive(A), elsewhere(alive(A, generation=2, nonce=8))
+    node.core.set_starts({A: original.generation.nonce, B: 0}, node.now)
+    metadata = replace(copy.metadata, follows=original.generation.nonce)
+    node.hear(B, dead(0), replace(copy, metadata=metadata))
+    assert node.core.start_of(A) == 8
+    node.hear(B, original)
+    assert node.core.start_of(A) == original.generation.nonce
 
 
 def test_only_the_map_removes_other_nodes() -> None:

@@ -163,6 +163,20 @@ def test_numbers_are_not_reused_within_a_tick() -> None:
     assert first.down == [(second.identity.node, "closed by the peer")]
 
 
+def test_a_dropped_link_delivers_no_more_messages() -> None:
+    group, first, second = joined()
+
+    def drop(link: Link, message: PeerMessage) -> None:
+        second.received.append((link.node, message))
+        second.peers.drop(link, "malformed message")
+
+    second.on_message = drop
+    for number in (2, 3):
+        first.peers.send(second.endpoint, ClaimsRequest(number))
+    group.run()
+    assert numbers(second) == [1, 2]
+
+
 def test_the_next_message_reopens_a_lost_link() -> None:
     group, first, second = joined()
     ends_of(group, second.endpoint.host)[0].is_reset = True
