@@ -73,6 +73,8 @@ class _Link:
     Attributes:
         own, changes: the end of the stream that this server had as a primary, and the number of
             changes of the keyspace at that point.
+        down_at_s: when the link was last up, also to an earlier primary. Sentinel takes this for
+            the age of the data.
         attempt: the scope of the current connection. A promotion gives it a deadline.
         fed: the offset up to which all whole commands and transactions are applied.
         received: the offset that the last connection had received at its end.
@@ -83,6 +85,7 @@ class _Link:
     primary: Primary
     own: Position | None
     changes: int
+    down_at_s: float | None
     state: LinkState = LinkState.CONNECT
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
     attempt: trio.CancelScope = attrs.Factory(trio.CancelScope)
@@ -92,7 +95,6 @@ class _Link:
     received: int = 0
     downloaded_bytes: int = 0
     up_at_s: float | None = None
-    down_at_s: float | None = None
     problem: str = ""
     has_failed: bool = False
 
@@ -189,7 +191,7 @@ class PrimaryLink:
         link, position, refusal = self._link, self._numbered.position, self._engine.refusal
         if link is None:
             return None
-        now_s, source = time.monotonic(), link.source
+        source = link.source
         offset = 0 if position is None else position.offset
         is_fit = position is not None and not (link.has_failed or refusal)
         is_fit = is_fit and link.state is not LinkState.LOADING
@@ -199,8 +201,8 @@ class PrimaryLink:
             history="" if position is None else position.history,
             offset=offset,
             received_offset=offset if link.backlog is None else link.backlog.received,
-            silent_s=-1 if source is None else int(now_s - source.heard_at_s),
-            down_s=-1 if link.down_at_s is None else int(now_s - link.down_at_s),
+            silent_s=-1 if source is None else int(time.monotonic() - source.heard_at_s),
+            down_s=-1 if link.down_at_s is None else int(trio.current_time() - link.down_at_s),
             snapshot_bytes=0 if source is None else source.snapshot_bytes,
             downloaded_bytes=link.downloaded_bytes,
             priority=self._settings.replica_priority if is_fit else 0,
@@ -211,12 +213,15 @@ class PrimaryLink:
     # --- the role ---
 
     def _take_role(self, own: Position | None = None) -> None:
-        if self._link is not None:
-            self._link.scope.cancel()
+        down_at_s = None
+        if (former := self._link) is not None:
+            former.scope.cancel()
+            is_up = former.state is LinkState.CONNECTED
+            down_at_s = trio.current_time() if is_up else former.down_at_s
         self._replaying.end_load()
         primary = self._settings.replicaof
         changes = self._context.keyspace.state.changes
-        self._link = None if primary is None else _Link(primary, own, changes)
+        self._link = None if primary is None else _Link(primary, own, changes, down_at_s)
         self._context.keyspace.state.keeps_expired = self._keeps_expired if primary else None
         self._tell_conditions()
         self._wakeup.ring()
@@ -296,7 +301,7 @@ class PrimaryLink:
                 nursery.cancel_scope.cancel()
         finally:
             if link.state is LinkState.CONNECTED:
-                link.down_at_s = time.monotonic()
+                link.down_at_s = trio.current_time()
                 link.received = link.backlog.received if link.backlog else 0
             if link.attempt.deadline < math.inf:
                 self._wake_waiting()

@@ -137,3 +137,23 @@ async def test_the_backlog_has_no_commands_from_before_a_snapshot(
     replica = await returning(server, f"PSYNC {OTHER} 101", is_meridian=True)
     assert replica.head == b"+FULLRESYNC"
     assert (await returning(server, f"PSYNC {OTHER} 201", is_meridian=True)).head == b"+CONTINUE"
+
+
+@pytest.mark.parametrize("was_up", [True, False])
+async def test_the_time_since_the_link_was_up_continues_with_another_primary(
+    server: SimulatedServer, primary: Primary, autojump_clock: MockClock, was_up: bool
+) -> None:
+    """By this time, Sentinel excludes a replica with old data from a failover."""
+
+    async def down_s() -> int:
+        return int((await information(server))["master_link_down_since_seconds"])
+
+    client = connect(server)
+    await client.ask("REPLICAOF db1 1")
+    assert await down_s() == -1
+    await primary.send((HISTORY, 100), *([] if was_up else [None]))
+    await client.ask("REPLICAOF db2 1")
+    await trio.sleep(1.5)
+    assert await down_s() == (1 if was_up else 4)
+    await client.ask("REPLICAOF NO ONE", "REPLICAOF db3 1")
+    assert await down_s() == -1
