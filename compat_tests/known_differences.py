@@ -503,6 +503,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Sentinel must not promote a replica that lacks data. A load keeps the old data.",
     ),
     KnownDifference(
+        "ping-without-log",
+        "PING while the log cannot be written",
+        "returns MISCONF",
+        "returns MISCONF only on a primary to which a replica is connected",
+        "Sentinel needs the error for a failover. Otherwise it would only fail the health checks "
+        "of clients that can still read.",
+    ),
+    KnownDifference(
         "replica-details",
         "on a replica: CLIENT LIST, a script without flags, a key that a client has written",
         "lists the primary, refuses the script with MASTERDOWN at once, and deletes the key when "

@@ -429,7 +429,9 @@ class Dispatcher:
         if self._conditions.is_out_of_memory and self._lacks_memory(session, spec, arguments):
             return self._refuse(session, runnable, errors.OUT_OF_MEMORY)
         would_write = runnable.is_write or (spec.name == "exec" and has_writes(session))
-        if would_write and (text := self.write_refusal(session, spec, arguments)):
+        is_probe = spec.name == "ping" and self._conditions.refusal is not None
+        needs_log = would_write or (is_probe and self._context.server.redis_replicas.has_successor)
+        if needs_log and (text := self.write_refusal(session, spec, arguments)):
             return self._refuse(session, runnable, text)
         if self._conditions.has_role_checks and (
             text := self._conditions.role_refusal(session, spec)

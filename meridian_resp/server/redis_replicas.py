@@ -145,6 +145,10 @@ class RedisReplicas:
         return self._conditions.lacks_replicas
 
     @property
+    def has_successor(self) -> bool:
+        return any(one.state.is_psync and one.state.is_online for one in self._followers)
+
+    @property
     def offset(self) -> int:
         return self.history.end
 

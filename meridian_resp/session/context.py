@@ -85,6 +85,10 @@ class ReplicaPort(Protocol):
     def is_lacking(self) -> bool:
         """Whether writes are refused because of `min-replicas-to-write`."""
 
+    @property
+    def has_successor(self) -> bool:
+        """Whether Sentinel could promote a replica. It does so only if PING fails here."""
+
     def sessions(self) -> list[Session]:
         """Returns the replicas, oldest first."""
 

@@ -246,6 +246,24 @@ async def test_a_tick_that_cannot_be_logged_is_not_sent(
     assert await replica.take() == request("SELECT", 0) + request("INCR", "kept")
 
 
+async def test_ping_fails_while_the_log_cannot_be_written_and_a_replica_could_take_over(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    """Sentinel starts a failover only if PING fails."""
+    client, pong = connect(server), b"+PONG\r\n"
+    await attach(server, "PSYNC ? -1")
+    server.files.on_call = FailWhile(errno.EIO, lambda _, name: name.endswith(".wal"))
+    await client.ask("INCR a")
+    assert (await client.ask("PING")).startswith(b"-MISCONF Meridian cannot write to its log")
+    assert await client.ask("EXISTS a") == b":0\r\n"
+    await client.ask("CLIENT KILL TYPE replica")
+    assert await client.ask("PING") == pong
+    server.files.on_call = None
+    await trio.sleep(2)
+    await attach(server, "PSYNC ? -1")
+    assert await client.ask("PING") == pong
+
+
 async def test_with_appendfsync_always_a_write_is_sent_after_the_fsync(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
