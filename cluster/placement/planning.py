@@ -104,7 +104,7 @@ def make_cluster_plan(
             changes.append(PlannedChange(number, new))
         elif (other := substitutes.find(old[number], new, down)) is not None:
             changes.append(PlannedChange(number, other))
-        elif down <= set(current.remote_of(new)):
+        elif _are_remote(current, new, down):
             if (possible := _without_remote_moves(current, old[number], new)) is None:
                 waiting[number] = old[number]
             elif possible != old[number]:
@@ -144,6 +144,13 @@ def _lacks_voters(current: ClusterMap, placements: Placements, live: Collection[
     """Whether a voter is missing, or is both down and emptied."""
     voters = voters_wanted(placements, current.home_datacenter)
     return sum(n in live or current.members[n].is_taking for n in voters) < current.replicas
+
+
+def _are_remote(current: ClusterMap, placements: Placements, nodes: set[NodeId]) -> bool:
+    """Whether the nodes are remote copies, or are placed outside the home without any data."""
+    if at_home := replicas_in(placements, current.home_datacenter):
+        return nodes.isdisjoint(at_home)
+    return nodes.issubset(current.remote_of(placements))
 
 
 def _without_remote_moves(

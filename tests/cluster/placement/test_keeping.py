@@ -261,3 +261,25 @@ def test_a_drain_beside_a_node_that_is_down_respects_cluster_replicate(follower:
     current = planned_without(run(before, drain(0)), 1)
     assert not current.partitions_with(node_id(0))
     assert node_id(follower) not in map(current.leader_of, current.partitions)
+
+
+@pytest.mark.parametrize("copies", [0, 3])
+def test_a_drain_at_home_does_not_wait_for_a_drain_in_another_datacenter(copies: int) -> None:
+    before = settled(cluster_with("dc1", *["dc2"] * 4), c.SetCopies("dc2", copies))
+    current = planned_without(run(before, drain(0), drain(4)), 6)
+    assert has_voters(current, 1, 2, 3)
+    assert min(remote_counts(current)) == copies
+
+
+@pytest.mark.parametrize("racks", ["aaaa", "aabbcc"])
+def test_a_drain_that_needs_a_dead_node_names_it_and_can_be_finished(racks: str) -> None:
+    current, dead = planned_without(run(in_racks(racks), drain(0)), 1), node_id(1)
+    plan = make_cluster_plan(current, set(current.members) - {dead})
+    assert plan.is_empty and current.partitions_with(node_id(0))
+    assert plan.notes[0].startswith(f"Node {dead} is down")
+    for after in (
+        settled(current),
+        planned_without(run(current, c.SetMemberState(dead, MemberState.LEAVING)), 1),
+        planned_without(run(current, c.AddMember(replace(capable(9), rack="a"))), 1),
+    ):
+        assert not after.partitions_with(node_id(0))
