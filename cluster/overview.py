@@ -19,7 +19,12 @@ from cluster.metadata.failover import awaited_members
 from cluster.metadata.loss import describe_few_voters
 from cluster.metadata.partition_changes import is_changing_home
 from cluster.metadata.values import ClusterMap, MapPartition, leading_datacenter, voters_wanted
-from cluster.placement.planning import awaited_nodes, new_voters, voting_datacenter
+from cluster.placement.planning import (
+    awaited_nodes,
+    crowded_partitions,
+    new_voters,
+    voting_datacenter,
+)
 from cluster.replication.remote import extend_report
 from cluster.replication.state import NodeState
 from cluster.reports import OTHER_TROUBLES, CopiesReport, DiskReport, NodeReport, PartitionReport
@@ -242,6 +247,14 @@ class Overview:
                 f"datacenter {home} hold data. Add nodes with this `datacenter`"
             )
         return reasons + kept
+
+    def crowded(self) -> list[str]:
+        """Returns a warning if copies could be further apart, and no move is committed for it."""
+        numbers = crowded_partitions(self._map, self._live)
+        if not (states := [state for state in self.partitions if state.partition in numbers]):
+            return []
+        text = self._sentence(states, "have more copies on one machine or rack than necessary")
+        return [f"{text}. See meridian-ctl plan, and start its moves with meridian-ctl commit"]
 
     def disk_troubles(self) -> list[str]:
         """Returns a sentence for each node whose disk is full, too slow or failing."""

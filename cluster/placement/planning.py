@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from functools import cache
 
 from attrs import frozen
 
@@ -31,14 +32,17 @@ from cluster.metadata.values import (
     MapPartition,
     Placements,
     leader_in,
+    leading_datacenter,
     nodes_in,
     replicas_in,
     voters_wanted,
 )
+from cluster.placement.domains import Domains
 from cluster.placement.keeping import keeping_copies, repairs
 from cluster.placement.planner import partitions_wanted
 from cluster.placement.substitutes import Substitutes
 from cluster.reports import CopiesReport, NodeReport
+from cluster.ring import RingNode
 from cluster.slots import SLOT_COUNT, SlotSet
 
 
@@ -127,6 +131,31 @@ def voting_datacenter(current: ClusterMap) -> str:
         for node in voters_wanted(partition.target, home)
     )
     return min(counts, key=lambda name: (-counts[name], name != home, name), default=home)
+
+
+def crowded_partitions(current: ClusterMap, live: Collection[NodeId]) -> set[int]:
+    """Returns the partitions whose copies exceed the planner's caps per machine or rack."""
+    takers = _taking_members(current, live)
+    nodes = [RingNode(m.node, m.datacenter, m.rack, m.machine) for m in takers]
+
+    @cache
+    def domains_of(name: str, count: int) -> Domains:
+        return Domains([node for node in nodes if node.datacenter == name], count)
+
+    @cache
+    def is_crowded(name: str, replicas: frozenset[NodeId]) -> bool:
+        domains = domains_of(name, len(replicas))
+        held = {node for node in replicas if node in domains.nodes}
+        return not all(domains.has_room(held - {node}, node) for node in held)
+
+    home, copies = current.home_datacenter, current.copies
+    return {
+        number
+        for number, partition in current.partitions.items()
+        for name, replicas in partition.target
+        if name in copies or name == leading_datacenter(partition.target, home)
+        if is_crowded(name, frozenset(replicas))
+    }
 
 
 def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> bool:

@@ -157,6 +157,7 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
             else:
                 advice = f". Start it, or remove it: meridian-ctl decommission {node[:8]}"
             yield f"node {member.label} {word}, with copies of {held} partitions{advice}"
+    yield from overview.crowded()
 
 
 def _is_needed(cluster_map: ClusterMap, node: NodeId) -> bool:

@@ -283,3 +283,36 @@ def test_a_drain_that_needs_a_dead_node_names_it_and_can_be_finished(racks: str)
         planned_without(run(current, c.AddMember(replace(capable(9), rack="a"))), 1),
     ):
         assert not after.partitions_with(node_id(0))
+
+
+def is_crowded(current: ClusterMap) -> bool:
+    return bool(Overview(current, current.members).crowded())
+
+
+def test_copies_in_one_rack_after_a_repair_are_reported_until_a_plan_is_committed() -> None:
+    current = in_racks("aabbcc")
+    current = planned_without(run(current, c.AcceptLoss((node_id(0),), current.epoch)), 1)
+    assert is_crowded(current)
+    assert not is_crowded(run(current, make_cluster_plan(current, current.members).command))
+
+
+@pytest.mark.parametrize("racks", ["aaa", "aaaaa", "aab", "aaab", "aabb", "aabc"])
+def test_copies_that_must_share_a_rack_are_not_reported(racks: str) -> None:
+    current = in_racks(racks)
+    assert not is_crowded(current)
+    assert not is_crowded(settled(current, drain(len(racks) - 1)))
+
+
+def test_copies_on_one_machine_are_reported_once_another_machine_is_up() -> None:
+    current = initial_map(initial_of([replace(capable(n), machine="one") for n in range(3)]))
+    joined = run(current, c.AddMember(replace(capable(3), machine="two")))
+    assert is_crowded(joined) and not is_crowded(settled(joined))
+    assert not Overview(joined, current.members).crowded()
+
+
+@pytest.mark.parametrize("copies", [0, 2])
+def test_copies_in_a_remote_rack_are_reported_only_if_they_have_data(copies: int) -> None:
+    current = settled(cluster_with("dc2", "dc2"), c.SetCopies("dc2", copies))
+    current = run(current, c.AddMember(replace(capable(5, "dc2"), rack="other")))
+    assert is_crowded(current) == bool(copies)
+    assert not is_crowded(settled(current))

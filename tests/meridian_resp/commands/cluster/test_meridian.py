@@ -6,11 +6,13 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from cluster.metadata.commands import UpdateMember
 from cluster.metadata.metadata_log import MetadataStatus
 from meridian_resp.commands.cluster.meridian import HELP
 from meridian_resp.session.registry import Flag, all_categories
-from tests.cluster.metadata.maps import first_map
+from tests.cluster.metadata.maps import first_map, member, run
 from tests.harness.cluster_runner import ClusterRunner
 from tests.harness.fake_cluster import fake_cluster
 
@@ -71,6 +73,15 @@ def test_voters_that_were_not_seen_since_the_start_count_as_dead() -> None:
     cluster.metadata_status = MetadataStatus(role="candidate", voters=tuple(first_map(3).members))
     del cluster.views[1:]
     assert "recover --accept-loss" in answered(runner, "CLUSTER-STATUS")["troubles"][0]
+
+
+def test_copies_that_share_a_rack_without_need_are_a_trouble() -> None:
+    runner = ClusterRunner(is_enabled=False)
+    current = run(first_map(4), UpdateMember(replace(member(3), rack="other")))
+    runner.fake.cluster = fake_cluster(current)
+    [trouble] = answered(runner, "CLUSTER-STATUS")["troubles"]
+    assert "of 128 partitions have more copies on one machine or rack than necessary" in trouble
+    assert "meridian-ctl commit" in trouble
 
 
 def test_help_names_every_subcommand() -> None:
