@@ -52,15 +52,13 @@ def _next_slot(storage_key: bytes) -> bytes | None:
     return _slot_bytes(slot) if slot < SLOT_COUNT else None
 
 
-def _walk(
-    database: Database, start: bytes, stop: bytes = SYSTEM_PREFIX
-) -> Iterator[tuple[bytes, bytes, int, bool]]:
+def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int, bool]]:
     """Yields (storage key, user key, type, exists) for every record from a storage key on.
 
     Records of other databases and tombstones are included, with an empty user key and False, so
     that the caller can limit its work.
     """
-    for part, first, end in database.parts(start, stop):
+    for part, first, end in database.parts(start, SYSTEM_PREFIX):
         if part.may_have_keys:  # do not read the records of a flushed database
             yield from _walk_part(part, first, end)
 
@@ -238,9 +236,9 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     Keys in slots with few keys are more likely. If the first search in storage finds no key, for
     example among the records left by FLUSHDB, the key is chosen from the cache. During CLIENT
     PAUSE, or while the log cannot be written, the search gives up after ten thousand expired keys.
-    It also gives up that early in partitions whose counts are 0.
+    It cannot be sliced, so it trusts the counts of keys, and skips the partitions without any.
     """
-    if not database.may_have_keys:
+    if not database.expects_keys:
         return None
     start = rng.randrange(SLOT_COUNT)
     key = _key_near(database, rng, start, EXAMINED_MAX)
@@ -249,7 +247,7 @@ def random_key(database: Database, rng: random.Random) -> bytes | None:
     # If expired keys cannot be deleted, they would be visited again in every call.
     state = database.state
     are_kept = state.is_paused or not state.may_log or state.keeps_expired
-    bound = None if database.expects_keys and not are_kept else EXAMINED_MAX
+    bound = EXAMINED_MAX if are_kept else None
     return _key_near(database, rng, 0, bound) if key is None else key
 
 
@@ -263,8 +261,11 @@ def _key_near(
     current = -1
     keys: list[bytes] = []
     start = _slot_bytes(slot)
-    walk = itertools.chain(_walk(database, start), _walk(database, _slot_bytes(0), start))
-    records = itertools.islice(walk, examined_max)
+    parts = itertools.chain(
+        database.parts(start, SYSTEM_PREFIX), database.parts(_slot_bytes(0), start)
+    )
+    walks = (_walk_part(part, first, end) for part, first, end in parts if part.expects_keys)
+    records = itertools.islice(itertools.chain.from_iterable(walks), examined_max)
     for examined, (storage_key, key, kind, is_alive) in enumerate(records):
         at = storage_key[0] << 8 | storage_key[1]
         if keys and at != current and (len(keys) >= _CANDIDATES or examined >= SLICE_RECORDS):

@@ -122,7 +122,6 @@ async def test_a_count_that_is_too_low_hides_no_key(fails_over: bool, autojump_c
             await trio.sleep(10)
         assert servers[2].engine.groups.logs[1].counts.keys == 0
         assert await servers.ask(2, "KEYS *") == [kept]
-        assert await servers.ask(2, "RANDOMKEY") == kept
         assert await servers.ask(2, "FLUSHALL") == "OK"
         assert await servers.ask(2, f"GET {kept}") is None
 
