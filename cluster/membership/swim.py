@@ -251,7 +251,8 @@ class Swim:
 
     def _renew(self, now: float) -> None:
         now = self._advance(now)
-        self._claims.renew(now)
+        if not self._local.is_leaving:  # a newer Alive would override the Left
+            self._claims.renew(now)
         self._arm_gossip(now)
 
     def _receive(self, packet: Packet, source: Endpoint, now: float, *, is_stream: bool) -> None:

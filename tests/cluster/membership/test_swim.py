@@ -127,6 +127,15 @@ def test_a_leaving_node_says_so_and_refutes_nothing() -> None:
     assert list(node.sent(Ping)) == []
 
 
+def test_a_new_address_does_not_take_back_a_leave() -> None:
+    node = LoneNode(3)
+    node.core.leave(node.now)
+    node.core.set_endpoint(Endpoint("10.9.9.9", 7401), node.now)
+    node.pass_time(6.0)
+    assert {m.node for _, m, _ in node.sent(Left)} == {OWN}
+    assert OWN not in {m.node for _, m, _ in node.sent(Alive)}
+
+
 def test_removing_a_node_spreads() -> None:
     node = LoneNode(3)
     node.core.remove(A, node.now, quarantine_s=100.0)
