@@ -111,7 +111,9 @@ async def test_keys_are_counted_again_after_a_difference(
 
 
 @pytest.mark.parametrize("fails_over", [False, True])
-async def test_a_count_that_is_too_low_hides_no_key(fails_over: bool, autojump_clock: Clock) -> None:
+async def test_a_count_that_is_too_low_hides_no_key(
+    fails_over: bool, autojump_clock: Clock
+) -> None:
     async with joined() as servers:
         corrupt(servers, 1, encode_string(1, b"invented"))
         kept = f"{{{A}}}kept"
