@@ -124,6 +124,10 @@ class MemoryLimit:
         if is_new:
             self._discount_earlier()
             self._bytes_before = self._used_bytes  # or this tick would evict the whole excess
+        if not bytes_max:
+            # Deletions are no longer noted. A key that is deleted again would keep its old log
+            # entry here, and leave the cache before storage has the new tombstone.
+            self._state.deleted, self._state.deleted_bytes = {}, 0
         self._state.has_memory_limit = bytes_max > 0
         self._is_cache_searched = self.is_searching = False
         must_refuse = policy is EvictionPolicy.NOEVICTION
@@ -175,6 +179,8 @@ class MemoryLimit:
     def forget_earlier(self) -> Generator[None, None, None]:
         """Removes from the cache the keys deleted before the limit was set. Runs between ticks."""
         for shard in range(SHARDS):
+            if not self.bytes_max:
+                break
             # A slice covers all databases, because SWAPDB may exchange them before the next one.
             for database in self._state.all_databases:
                 parts = database.hot[shard], database.cold[shard]

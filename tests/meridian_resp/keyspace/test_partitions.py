@@ -1,12 +1,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
 
 from meridian_resp.config.choices import EvictionPolicy
+from meridian_resp.keyspace.database import SHARD_MASK, SHARDS
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import random_key, scan, walk_in_slices
 from meridian_resp.types import collection_classes
@@ -130,6 +132,30 @@ def test_deleted_keys_stay_cached_until_their_deletion_is_applied(node: Node) ->
     keyspace.trim()
     assert b"5" not in dict(database.cached())
     assert database.get(b"5") is None
+
+
+def test_the_search_for_deleted_keys_ends_with_the_limit(node: Node) -> None:
+    """Without a limit, it would miss a second deletion, and drop the key after the first one."""
+    node.apply()
+    keyspace, limit = node.keyspace, node.keyspace.memory_limit
+    key = min(node.all_keys(), key=lambda one: hash(one) & SHARD_MASK)
+    database = keyspace.state.find_database(0, key)
+    assert database is not None
+    limit.set(1 << 20, EvictionPolicy.NOEVICTION)
+    search = limit.forget_earlier()
+    limit.set(0, EvictionPolicy.NOEVICTION)
+    keyspace.effects.delete(database, key)
+    keyspace.apply()
+    node.append()
+    list(islice(search, SHARDS // 2))
+    node.put(key, b"again")
+    node.append()
+    node.apply()
+    keyspace.effects.delete(database, key)
+    keyspace.apply()
+    node.append()
+    list(search)
+    assert database.get(key) is None
 
 
 def test_values_stay_cached_until_they_are_applied(node: Node) -> None:

@@ -74,6 +74,24 @@ async def test_a_key_that_is_deleted_twice_does_not_return(
     assert await client.ask(f"GET {A}") is None
 
 
+async def test_a_deleted_key_does_not_return_when_the_limit_is_set_again(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "allkeys-lru")
+    client = servers.connect(1)
+    await client.ask("CONSISTENCY ONE")
+    for bytes_max in (0, LIMIT):
+        await client.ask(f"SET {A} old")
+        await trio.sleep(0.05)
+        servers.held = {(2, 1), (3, 1)}
+        assert await client.ask(f"DEL {A}") == 1
+        await client.ask(f"CONFIG SET maxmemory {bytes_max}")
+        await client.ask(f"GET {A}")
+        servers.heal()
+        await trio.sleep(0.05)
+        assert await servers.ask(2, f"GET {A}") is None
+
+
 async def test_a_full_node_refuses_writes_only_for_its_own_keys(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
