@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from tools.connection import Connection
+from tools.connection import Connection, ErrorReply
 from tools.ctl.cluster import Cluster, Status
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
@@ -117,9 +117,9 @@ def run_health(options: argparse.Namespace) -> Iterator[Line]:
     """
     with connect(options) as connection:
         begin = time.perf_counter()
-        connection.call("PING")
+        refusals = _ping(connection)
         answer_ms = (time.perf_counter() - begin) * 1000
-        troubles = troubles_of(connection.info("persistence"))
+        troubles = troubles_of(connection.info("persistence")) or refusals
         is_node = connection.info("cluster").get("cluster_enabled") == "1"
         if is_node or options.cluster:
             troubles += _cluster_troubles(Cluster(connection), is_strict=options.cluster)
@@ -147,6 +147,17 @@ def troubles_of(persistence: Mapping[str, str]) -> list[str]:
         last = persistence.get("meridian_last_read_failure", "")
         troubles.append(f"{failures} commands have failed because data could not be read: {last}")
     return troubles
+
+
+def _ping(connection: Connection) -> list[str]:
+    """Returns the error of a primary that cannot write to its log. Raises other errors."""
+    try:
+        connection.call("PING")
+    except ErrorReply as error:
+        if not str(error).startswith("MISCONF"):
+            raise
+        return [str(error)]
+    return []
 
 
 def _cluster_troubles(cluster: Cluster, *, is_strict: bool) -> list[str]:

@@ -59,6 +59,19 @@ def test_troubled_server_gives_code_one(
     assert json.loads(capsys.readouterr().out)["troubles"] == [trouble]
 
 
+@pytest.mark.parametrize(
+    ("persistence", "trouble"),
+    [(b"meridian_writes_refused:EIO\r\n", "writes are refused: EIO"), (b"", "MISCONF no log")],
+)
+def test_primary_that_fails_ping_because_of_its_log_is_described(
+    persistence: bytes, trouble: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with answering_server(answers(persistence, ping=b"-MISCONF no log\r\n")) as server:
+        assert main(["--server", str(server.address), "health", "--json"]) == 1
+    document = json.loads(capsys.readouterr().out)
+    assert (document["healthy"], document["troubles"]) == (False, [trouble])
+
+
 def test_refusing_server_gives_code_one(capsys: pytest.CaptureFixture[str]) -> None:
     with answering_server(answers(b"", ping=b"-LOADING wait\r\n")) as server:
         assert main(["--server", str(server.address), "health"]) == 1
