@@ -334,7 +334,7 @@ class Operations:
             for data in await asked():
                 try:
                     results.append(result := msgspec.msgpack.decode(data, type=kind))
-                except (msgspec.DecodeError, RecursionError):
+                except (ValueError, RecursionError):  # msgspec raises more than `DecodeError`
                     raise CommandError(MALFORMED_REPLY) from None
                 if isinstance(result, Part):
                     memory.hold(sum([row.size_bytes for row in result.rows]))

@@ -18,6 +18,7 @@ from cluster.metadata.libraries import OUTDATED
 from cluster.requests import ClusterRequestRefused
 from meridian_resp.search import arguments, operations
 from meridian_resp.search.indexes import Definition
+from meridian_resp.search.information import Status
 from tests.harness.effort import effort
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
@@ -199,6 +200,14 @@ async def test_rows_of_other_nodes_are_checked(
     monkeypatch.setattr(operations, "collect", forge)
     reply = await indexed.ask(4, "FT.AGGREGATE i * GROUPBY 1 @n")
     assert reply == "ERR Another node has sent a malformed reply"
+
+
+async def test_a_status_of_another_node_must_be_utf_8(
+    indexed: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    encoded = msgspec.msgpack.encode(Status(problem="?")).replace(b"?", b"\xff")
+    monkeypatch.setattr(operations, "status_of", lambda _: msgspec.Raw(encoded))
+    assert await indexed.ask(4, "FT.INFO i") == "ERR Another node has sent a malformed reply"
 
 
 @pytest.mark.parametrize(
