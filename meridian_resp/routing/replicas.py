@@ -112,14 +112,14 @@ _Use = tuple["Session", int, tuple["Group", int]]
 class _HeldReplies:
     """The replies of a client in one tick. Implements `Held`."""
 
-    __slots__ = ("_is_in_multi", "_output", "_place", "_session", "_uses")
+    __slots__ = ("_has_changed", "_output", "_place", "_session", "_uses")
 
-    def __init__(self, session: Session, output: Replying, uses: list[_Use]) -> None:
+    def __init__(self, session: Session, output: Replying, uses: list[_Use], tick: int) -> None:
         self._uses = uses
         self._session = session
         self._output = output
         self._place = session.replies.hold_tick()
-        self._is_in_multi = session.queue is not None
+        self._has_changed = session.queue is not None or session.changed_in_tick == tick
 
     def release(self) -> None:
         self._place.is_settled = True
@@ -134,10 +134,11 @@ class _HeldReplies:
             positions = [at for s, at, need in self._uses if s is session and need in failed.unmet]
         session.replies.fail_held(self._place, reply, positions)
         self._output.late_errors += [(session, text)] * self._place.parts.count(reply)
-        if failed.unmet is None and self._is_in_multi and not session.is_gone:
-            # The error may have replaced the reply to MULTI or to a queued command, so the client
-            # cannot tell that its transaction is still open.
-            self._output.close_after_output(session, "the log failed during its transaction")
+        if failed.unmet is None and self._has_changed and not session.is_gone:
+            # The error may have replaced the reply to MULTI or CONSISTENCY, so the client cannot
+            # tell that its transaction is still open, or which level it uses.
+            reason = "the log failed while the state of the connection changed"
+            self._output.close_after_output(session, reason)
         self.release()
 
 
@@ -152,6 +153,7 @@ class Replicas:
 
     Args:
         boot: see `os_files.boot_id`.
+        find_tick: returns `Context.ticks`.
 
     Attributes:
         map: the cluster map that the core has.
@@ -171,6 +173,7 @@ class Replicas:
         boot: str,
         random: Random,
         monotonic: Callable[[], float],
+        find_tick: Callable[[], int],
     ) -> None:
         self._port = port
         self._engine = engine
@@ -180,6 +183,7 @@ class Replicas:
         self._boot = boot
         self._random = random
         self._monotonic = monotonic
+        self._find_tick = find_tick
         self.partitions = keyspace.divide()
         self.options = replication_options(settings)
         self.default_level: str = settings.consistency_default.value
@@ -398,12 +402,12 @@ class Replicas:
 
         Returns the replication messages to send, by link.
         """
-        core = self.core
+        core, tick = self.core, self._find_tick()
         uses, self._uses = self._uses, []
         for session, _, _ in uses:
             if session.needs:
                 if session.replies.ready:
-                    core.wait(_HeldReplies(session, self._output, uses), session.needs)
+                    core.wait(_HeldReplies(session, self._output, uses, tick), session.needs)
                 session.needs = []
         refusal = self._keyspace.take_abandonment()
         if refusal:

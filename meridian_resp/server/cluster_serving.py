@@ -103,7 +103,7 @@ class DataPlane:
         settings, random = context.settings, context.random
         self.replicas = replicas = Replicas(
             parts.port, engine, context.keyspace, settings, output,
-            boot=parts.boot, random=random, monotonic=monotonic,
+            boot=parts.boot, random=random, monotonic=monotonic, find_tick=lambda: context.ticks,
         )  # fmt: skip
         self.connections = Connections(parts.port, replicas, settings.peer_queue_max_bytes)
         self.routing = Routing(replicas, self.connections, settings)

@@ -136,6 +136,22 @@ async def test_a_failed_append_closes_a_client_whose_multi_got_the_error(
     assert client.socket.is_closed
 
 
+@pytest.mark.parametrize(
+    "change", ["CONSISTENCY ONE", "HELLO 3", "RESET", "AUTH default word", "CLIENT TRACKING ON"]
+)
+@pytest.mark.parametrize("is_earlier", [False, True])
+async def test_an_undone_tick_closes_a_connection_that_has_just_changed(
+    servers: JoinedServers, autojump_clock: Clock, change: str, is_earlier: bool
+) -> None:
+    """After an error for CONSISTENCY ONE, the client would take its next writes for durable."""
+    client = servers.connect(1)
+    await client.ask(change if is_earlier else "PING")
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    replies = await client.pipeline("PING" if is_earlier else change, f"SET {A} 1")
+    assert replies == ["ERR undone"] * 2
+    assert client.socket.is_closed is not is_earlier
+
+
 async def test_flushall_that_fails_after_some_partitions_does_not_claim_to_have_done_nothing(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
