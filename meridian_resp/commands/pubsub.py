@@ -83,8 +83,7 @@ def _subscribe(context: Context, topics: Topics, arguments: list[bytes]) -> Repl
     _check_membership(context)
     session = context.session
     confirmations = [topics.add(session, topic) for topic in arguments[1:]]
-    context.server.change_state(session)
-    return PushedMessage(b"".join(confirmations))
+    return _confirm(context, confirmations)
 
 
 @command(
@@ -122,7 +121,13 @@ def _unsubscribe(context: Context, topics: Topics, arguments: list[bytes]) -> Re
     session = context.session
     wanted: Sequence[bytes | None] = arguments[1:] or list(topics.of(session)) or [None]
     confirmations = [topics.remove(session, topic) for topic in wanted]
-    context.server.change_state(session)
+    return _confirm(context, confirmations)
+
+
+def _confirm(context: Context, confirmations: list[bytes]) -> Reply:
+    if context.server.is_in_transaction:  # an error for EXEC would replace the confirmations
+        context.note_connection_change()
+    context.server.change_state(context.session)
     return PushedMessage(b"".join(confirmations))
 
 

@@ -346,6 +346,23 @@ def test_a_change_that_is_not_undone_keeps_its_reply(
     assert server.ask(client, "EXISTS a") == b":0\r\n"
 
 
+@pytest.mark.parametrize("command", ["SUBSCRIBE new", "UNSUBSCRIBE old"])
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_log_failure_closes_a_subscriber_only_if_its_confirmation_is_lost(
+    command: str, is_queued: bool
+) -> None:
+    """In a transaction, the confirmation is a part of the reply to EXEC."""
+    server = SimulatedServer().open()
+    writer, subscriber = server.connect(), server.connect()
+    server.ask(subscriber, "HELLO 3", "SUBSCRIBE old", *(["MULTI", command] * is_queued))
+    log_failure(server)
+    writer.send(line("SET a 1"))
+    subscriber.send(line("EXEC" if is_queued else command))
+    server.tick()
+    assert subscriber.take().startswith(b"-UNKNOWN" if is_queued else b">3")
+    assert subscriber.is_closed is is_queued
+
+
 def test_nothing_of_a_failed_exec_is_left() -> None:
     server = SimulatedServer().open()
     client = server.connect()
