@@ -38,6 +38,7 @@ def readonly(context: Context, arguments: list[bytes]) -> Reply:
     """READONLY."""
     cluster_of(context)
     context.session.is_readonly = True
+    context.note_connection_change()
     return OK
 
 

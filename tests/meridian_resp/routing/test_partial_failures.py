@@ -137,7 +137,8 @@ async def test_a_failed_append_closes_a_client_whose_multi_got_the_error(
 
 
 @pytest.mark.parametrize(
-    "change", ["CONSISTENCY ONE", "HELLO 3", "RESET", "AUTH default word", "CLIENT TRACKING ON"]
+    "change",
+    ["CONSISTENCY ONE", "READONLY", "HELLO 3", "RESET", "AUTH default word", "CLIENT TRACKING ON"],
 )
 @pytest.mark.parametrize("is_earlier", [False, True])
 async def test_an_undone_tick_closes_a_connection_that_has_just_changed(
