@@ -231,7 +231,8 @@ def select(context: Context, arguments: list[bytes]) -> Reply:
     if is_clustered and database.index:
         raise CommandError(refusal)
     context.session.database = context.database = database
-    context.note_connection_change()
+    if not is_clustered:
+        context.note_connection_change()
     return OK
 
 

@@ -153,6 +153,17 @@ async def test_an_undone_tick_closes_a_connection_that_has_just_changed(
     assert client.socket.is_closed is not is_earlier
 
 
+async def test_an_undone_tick_does_not_close_a_connection_for_select(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """A cluster has only one database, so SELECT changes nothing."""
+    client = servers.connect(1)
+    await client.ask("PING")
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    assert await client.pipeline("SELECT 0", f"SET {A} 1") == ["ERR undone"] * 2
+    assert not client.socket.is_closed
+
+
 async def test_flushall_that_fails_after_some_partitions_does_not_claim_to_have_done_nothing(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
