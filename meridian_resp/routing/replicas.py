@@ -112,7 +112,7 @@ _Use = tuple["Session", int, tuple["Group", int]]
 class _HeldReplies:
     """The replies of a client in one tick. Implements `Held`."""
 
-    __slots__ = ("_has_changed", "_output", "_place", "_session", "_uses")
+    __slots__ = ("_has_changed", "_has_changed_in_exec", "_output", "_place", "_session", "_uses")
 
     def __init__(self, session: Session, output: Replying, uses: list[_Use], tick: int) -> None:
         self._uses = uses
@@ -120,6 +120,7 @@ class _HeldReplies:
         self._output = output
         self._place = session.replies.hold_tick()
         self._has_changed = session.queue is not None or session.changed_in_tick == tick
+        self._has_changed_in_exec = session.changed_by_exec_in_tick == tick
 
     def release(self) -> None:
         self._place.is_settled = True
@@ -134,10 +135,11 @@ class _HeldReplies:
             positions = [at for s, at, need in self._uses if s is session and need in failed.unmet]
         session.replies.fail_held(self._place, reply, positions)
         self._output.late_errors += [(session, text)] * self._place.parts.count(reply)
-        if failed.unmet is None and self._has_changed and not session.is_gone:
+        must_close = self._has_changed if failed.unmet is None else self._has_changed_in_exec
+        if must_close and not session.is_gone:
             # The error may have replaced the reply to MULTI or CONSISTENCY, so the client cannot
             # tell that its transaction is still open, or which level it uses.
-            reason = "the log failed while the state of the connection changed"
+            reason = "a write failed while the state of the connection changed"
             self._output.close_after_output(session, reason)
         self.release()
 

@@ -285,9 +285,11 @@ class Context:
         """Must be called when a command changes the meaning of the client's later commands.
 
         If the tick is undone, the change stays, but its reply becomes an error. The connection is
-        then closed.
+        then closed. The same holds for a change in a transaction that misses its quorum.
         """
         self.session.changed_in_tick = self.ticks
+        if self.server.is_in_transaction:
+            self.session.changed_by_exec_in_tick = self.ticks
 
     def has_protocol(self, version: int) -> bool:
         """Returns False if the cluster uses an older protocol between nodes."""

@@ -144,6 +144,7 @@ class Session:
         "address",
         "backlog",
         "backlog_at",
+        "changed_by_exec_in_tick",
         "changed_in_tick",
         "channels",
         "close_reason",
@@ -261,7 +262,7 @@ class Session:
         self.library_version = b""
         self.consistency = ""
         #: See `Context.note_connection_change`.
-        self.changed_in_tick = -1
+        self.changed_in_tick = self.changed_by_exec_in_tick = -1
         self.reply_mode = ReplyMode.ON
         self.is_no_evict = False
         self.is_no_touch = False

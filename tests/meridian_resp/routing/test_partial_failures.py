@@ -164,6 +164,20 @@ async def test_an_undone_tick_does_not_close_a_connection_for_select(
     assert not client.socket.is_closed
 
 
+@pytest.mark.parametrize("change", ["CONSISTENCY ALL", "SUBSCRIBE news"])
+@pytest.mark.parametrize("is_queued", [False, True])
+async def test_a_missed_quorum_closes_a_connection_only_if_exec_has_changed_it(
+    servers: JoinedServers, autojump_clock: Clock, change: str, is_queued: bool
+) -> None:
+    """Outside a transaction, the change keeps its reply."""
+    client, commands = servers.connect(1), [f"SET {A} 1", change]
+    servers.held = {(2, 1), (3, 1)}
+    replies = await client.pipeline(*(["MULTI", *commands, "EXEC"] if is_queued else commands))
+    assert replies[-1 if is_queued else 0].startswith("NOQUORUM")
+    assert sum("NOQUORUM" in str(reply) for reply in replies) == 1
+    assert client.socket.is_closed is is_queued
+
+
 async def test_flushall_that_fails_after_some_partitions_does_not_claim_to_have_done_nothing(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
