@@ -221,6 +221,6 @@ def _find_unlisted_slots(state: NodeState, layout: Layout) -> SlotSet:
     for number, log in state.store.logs.items():
         target, slots = layout.target(number), SlotSet(log.slots)
         is_listed = state.name in target.reported + target.remote
-        if log.may_have_keys and not (is_listed and layout.partitions[number].slots == slots):
+        if log.expects_keys and not (is_listed and layout.partitions[number].slots == slots):
             moved.append(slots)
     return SlotSet.union(moved)

@@ -142,8 +142,8 @@ class GroupLog:
         return KeyCounts(*COUNTS.unpack(self._counts))
 
     @property
-    def may_have_keys(self) -> bool:
-        """Whether there are keys, or will be when the waiting entries are applied."""
+    def expects_keys(self) -> bool:
+        """False if the counts are 0, also after the waiting entries, and are no estimates."""
         return self.counts.keys > 0 or self.is_estimate or self.last_counts().keys > 0
 
     @property

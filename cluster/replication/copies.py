@@ -57,7 +57,7 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
                 _drop(state, state.store.logs[number])
         states = _first_states(state, layout, adopted)
         former = [log for log in state.store.logs.values() if log.cluster != layout.cluster]
-        if any(log.may_have_keys for log in former):
+        if any(log.expects_keys for log in former):
             inherited = _inherited_states(state, former, states)
             if not inherited:
                 return  # the node has no storage role; its keys must not be deleted

@@ -46,7 +46,7 @@ class SlotData:
 
     def copies(self) -> list[SlotSet]:
         logs = self._engine.groups.logs.values()
-        has_keys = any(log.may_have_keys for log in logs)
+        has_keys = any(log.expects_keys for log in logs)
         return [SlotSet(log.slots) for log in logs if has_keys]
 
     def unshared(self) -> tuple[str, ...]:

@@ -284,7 +284,7 @@ def test_keys_of_another_cluster_are_neither_served_nor_deleted(is_recovered: bo
     if not is_recovered:
         for name in "ABC":
             log = script.processes[name].core.state.store.logs[1]
-            assert (log.cluster, log.may_have_keys) == ("first", True)
+            assert (log.cluster, log.expects_keys) == ("first", True)
         return
     read = script.send(script.leader(), "GET", b"k")
     assert script.is_answered(read)
