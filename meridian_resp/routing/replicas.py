@@ -472,9 +472,7 @@ class Replicas:
 def count_stored_keys(engine: Engine, keyspace: Keyspace) -> int:
     """Returns the number of keys in a node's replicas and in its former single-node database."""
     logs = engine.groups.logs.values()
-    return keyspace.undivided.count + sum(
-        [max(log.counts.keys, log.expects_keys) for log in logs]
-    )
+    return keyspace.undivided.count + sum([max(log.counts.keys, log.expects_keys) for log in logs])
 
 
 def level_after_watch(session: Session, level: str) -> str:
