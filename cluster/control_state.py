@@ -61,6 +61,7 @@ class ControlState:
         self.outbox = Outbox()
         self.groups = GroupRecords(records)
         durable = DurableState(own, records, options.bootstrap.aborted_max)
+        data.verify_former_copies(durable.cluster)
         self.swim = Swim(
             own,
             endpoint,

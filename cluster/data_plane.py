@@ -59,13 +59,19 @@ class DataHandler(Protocol):
 
 
 class DataPort(Protocol):
-    """The data of this node. Calls must not block."""
+    """The data of this node. Only `verify_former_copies` may read from the disk."""
 
     def key_count(self) -> int:
         """Returns the number of keys in all copies on this node."""
 
     def copies(self) -> list[SlotSet]:
         """Returns the slots of each copy on this node; nothing if all copies are empty."""
+
+    def verify_former_copies(self, cluster: str | None) -> None:
+        """Makes sure that copies from another cluster count as empty only if they are.
+
+        A count can be too low after an accepted loss, and empty copies are deleted.
+        """
 
     def unshared(self) -> tuple[str, ...]:
         """Returns "library" and "index" if this node has one that it must still add to the map."""

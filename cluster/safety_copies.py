@@ -63,7 +63,7 @@ def save_moved_partitions(state: NodeState, cluster_map: ClusterMap, engine: Eng
     Raises:
         ClusterStopped: a copy is needed, but cannot be written.
     """
-    slots = _find_moved_slots(state, cluster_map)
+    slots = _find_moved_slots(state, cluster_map, engine)
     if not slots:
         return
     logger.warning(_MOVED, slots)
@@ -197,7 +197,7 @@ def _save(engine: Engine, number: int) -> FileSystem:
     return target
 
 
-def _find_moved_slots(state: NodeState, cluster_map: ClusterMap) -> SlotSet:
+def _find_moved_slots(state: NodeState, cluster_map: ClusterMap, engine: Engine) -> SlotSet:
     """Returns no slots unless this is the first map that shows this node a restore."""
     before, restores = state.layout, digest_restores(cluster_map)
     if restores in (0, before and before.restores) or state.name not in cluster_map.members:
@@ -205,10 +205,11 @@ def _find_moved_slots(state: NodeState, cluster_map: ClusterMap) -> SlotSet:
     layout = Layout(cluster_map, state.name)
     if any((r.cluster, r.restores) == (layout.cluster, restores) for r in state.records.values()):
         return SlotSet()
-    slots = _find_unlisted_slots(state, layout)
+    slots = _find_unlisted_slots(state, layout, engine)
     if before is not None and layout.has_restored_others(before):
         # An intact node takes part in the moves of its earlier map, but has missed later ones.
-        slots -= _find_unlisted_slots(state, before) - (_own_slots(before) - _own_slots(layout))
+        given_up = _own_slots(before) - _own_slots(layout)
+        slots -= _find_unlisted_slots(state, before, engine) - given_up
     return slots
 
 
@@ -216,11 +217,12 @@ def _own_slots(layout: Layout) -> SlotSet:
     return SlotSet.union(partition.slots for partition in layout.own)
 
 
-def _find_unlisted_slots(state: NodeState, layout: Layout) -> SlotSet:
+def _find_unlisted_slots(state: NodeState, layout: Layout, engine: Engine) -> SlotSet:
     moved = []
     for number, log in state.store.logs.items():
         target, slots = layout.target(number), SlotSet(log.slots)
         is_listed = state.name in target.reported + target.remote
-        if log.expects_keys and not (is_listed and layout.partitions[number].slots == slots):
+        is_kept = is_listed and layout.partitions[number].slots == slots
+        if not is_kept and engine.groups.may_have_keys(log):
             moved.append(slots)
     return SlotSet.union(moved)

@@ -23,6 +23,8 @@ from storage.entry_format import (
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 from storage.group_state import GroupState, encode_state
+from storage.keys import PREFIX_BYTES, slot_range
+from storage.records import is_tombstone
 from storage.wakeup import Wakeup
 from storage.wal.backlog import Backlog
 
@@ -69,6 +71,33 @@ class Groups:
     def reshaped_offset(self) -> int:
         """Up to where the log must be fsynced to keep all creations, splits and drops."""
         return self._store.group_logs.reshaped_offset
+
+    def may_have_keys(self, log: GroupLog) -> bool:
+        """Returns False only if a group is certain to be empty; its count may be too low.
+
+        At a count of 0, it reads the group's tombstones, and seeks past the records of flushed
+        databases once per slot.
+        """
+        if log.expects_keys:
+            return True
+        keyspace = log.counts.keyspace.to_bytes(4, "big")
+        try:
+            return any(self._has_key(keyspace, first, last) for first, last in log.slots)
+        except StorageError:
+            return True
+
+    def _has_key(self, keyspace: bytes, slot: int, last_slot: int) -> bool:
+        end = slot_range(last_slot)[1]
+        while slot <= last_slot:
+            for key, record in self._store.scan_keys(slot_range(slot)[0] + keyspace, end):
+                if (found := key[2:PREFIX_BYTES]) != keyspace:
+                    slot = int.from_bytes(key[:2], "big") + (found > keyspace)
+                    break
+                if not is_tombstone(record):
+                    return True
+            else:
+                break
+        return False
 
     def create(self, states: Mapping[int, GroupState], replaced: Sequence[GroupLog] = ()) -> None:
         """Adds groups without entries, by number, with one record in the log.

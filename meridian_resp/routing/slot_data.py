@@ -49,6 +49,13 @@ class SlotData:
         has_keys = any(log.expects_keys for log in logs)
         return [SlotSet(log.slots) for log in logs if has_keys]
 
+    def verify_former_copies(self, cluster: str | None) -> None:
+        groups = self._engine.groups
+        former = [log for log in groups.logs.values() if log.cluster != cluster]
+        if not any(log.expects_keys for log in former):
+            for log in filter(groups.may_have_keys, former):
+                log.doubt_counts()
+
     def unshared(self) -> tuple[str, ...]:
         numbered = self._keyspace.numbered
         records = {"library": numbered.libraries, "index": numbered.indexes}

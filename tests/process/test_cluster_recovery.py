@@ -7,8 +7,14 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import trio
 
 from cluster.slots import ALL_SLOTS, SlotSet, slot_of
+from storage import WriteBatch
+from storage.engine import Engine
+from storage.keys import metadata_key
+from storage.options import StorageOptions
+from storage.records import encode_string
 from tests.harness.cluster_processes import (
     ClusterProcess,
     agree,
@@ -328,6 +334,40 @@ def test_a_node_that_has_lost_its_id_keeps_its_keys(tmp_path: Path) -> None:
         node.start()
         assert [node.ask(f"GET {key}").decode() for key in keys] == keys
         wait_until(lambda: node.ask("DBSIZE") == b":%d" % len(keys), 60, "the keys are counted")
+
+
+async def add_uncounted_key(directory: Path, key: bytes) -> None:
+    """Leaves a count too low, as the writes of a leader whose copy differs do."""
+    engine = Engine(StorageOptions(str(directory), workers=0))
+    async with engine.maintenance():
+        [log] = [log for log in engine.groups.logs.values() if slot_of(key) in SlotSet(log.slots)]
+        batch = WriteBatch()
+        batch.put(metadata_key(log.counts.keyspace, key), encode_string(log.version, b"1"))
+        engine.store.commit(batch)
+        await engine.sync()
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_a_node_whose_counts_are_wrongly_0_keeps_its_keys(is_reset: bool, tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):
+        assert ctl(node, "form") == 0
+        wait_until(lambda: node.ask("SET {a}flushed 1") == b"+OK", 60, "it takes writes")
+        assert node.ask("FLUSHALL", "SET {a}gone 1", "DEL {a}gone", "SAVE") == b"+OK"
+        node.stop()
+        trio.run(add_uncounted_key, node.directory, b"{a}kept")
+        if is_reset:
+            node.start()
+            wait_until(lambda: node.ask("GET {a}kept") == b"1", 60, "the key is served")
+            assert node.ask("CLUSTER RESET") == b"+OK"
+        else:
+            alone = [*node.command(), "--cluster-enabled", "no"]
+            refused = subprocess.run(alone, capture_output=True, timeout=20, check=False)
+            assert b"contains partitions of a cluster" in refused.stdout + refused.stderr
+            shutil.rmtree(node.directory / "cluster")
+            node.start()
+        assert ctl(node, "form") == 0
+        assert node.ask("GET {a}kept") == b"1"
+        wait_until(lambda: node.ask("DBSIZE") == b":1", 60, "the key is counted")
 
 
 @pytest.mark.extended

@@ -7,6 +7,8 @@ import errno
 import pytest
 import trio
 import trio.testing
+from hypothesis import given
+from hypothesis import strategies as st
 
 from storage.blocking import run_inline
 from storage.engine import Engine
@@ -19,8 +21,9 @@ from storage.entry_format import (
 )
 from storage.errors import CorruptionError
 from storage.group_state import GroupState
+from storage.keys import metadata_key, slot_of
 from storage.options import FsyncPolicy, StorageOptions
-from storage.records import WriteBatch, encode_string
+from storage.records import WriteBatch, encode_string, encode_tombstone
 from storage.wal import backlog
 from storage.wal.reader import SegmentReader
 from tests.harness.crashable_files import CrashableFileSystem
@@ -80,6 +83,25 @@ async def test_an_entry_is_visible_when_it_is_applied() -> None:
     assert engine.store.get(KEYS[0]) == encode_string(1, b"one")
     engine.groups.apply(log, 2)
     assert engine.store.get(KEYS[0]) == encode_string(2, b"two")
+
+
+@given(
+    st.dictionaries(st.tuples(st.integers(1, 3), st.integers(0, 9)), st.booleans(), max_size=12)
+)
+def test_a_group_whose_count_is_0_is_searched_for_keys(
+    is_live: dict[tuple[int, int], bool],
+) -> None:
+    """Records are given by keyspace id and key. The group has keyspace 2 and two slot ranges."""
+    names = sorted([b"%d" % number for number in range(10)], key=slot_of)
+    slots = tuple([(slot_of(names[first]), slot_of(names[first + 2])) for first in (1, 6)])
+    engine, batch = open_engine(CrashableFileSystem()), WriteBatch()
+    engine.groups.create({1: GroupState(slots=slots, counts=KeyCounts(2, 0, 0))})
+    for (keyspace, number), is_key in is_live.items():
+        record = encode_string(1, b"value") if is_key else encode_tombstone(1)
+        batch.put(metadata_key(keyspace, names[number]), record)
+    engine.store.commit(batch)
+    expected = any(is_live.get((2, number)) for number in (1, 2, 3, 6, 7, 8))
+    assert engine.groups.may_have_keys(engine.groups.logs[1]) == expected
 
 
 async def test_batches_and_entries_share_a_log() -> None:

@@ -29,7 +29,7 @@ from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow
-from tests.meridian_resp.routing.test_repair import compare, damage_block, wait_until
+from tests.meridian_resp.routing.test_repair import compare, corrupt, damage_block, wait_until
 from tests.sim.replication.maps import Maps
 from tests.storage.test_engine import running, versions
 
@@ -88,6 +88,25 @@ async def test_the_keys_are_saved(
     (copy,) = servers[3].files.subdirectories.values()
     async with running(copy.crash_clone(Random(0), "dropped")) as engine:
         assert keys_of(engine) == STORED
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_a_partition_whose_count_is_0_is_saved_if_it_has_a_key(
+    has_key: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await fill(servers)
+    await servers.ask(1, "FLUSHALL", f"SET {UNSHARED} 1", f"DEL {UNSHARED}")
+    await follow(servers, maps)
+    if has_key:
+        corrupt(servers, 3, encode_string(1, b"uncounted"))
+    await servers[3].engine.flush()
+    servers.kill(3)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    accept(maps, 1, 2)
+    servers.set_map(maps.newest)
+    await servers.start(3)
+    assert len(servers[3].files.subdirectories) == has_key
 
 
 @pytest.mark.parametrize("change", ["move", "split"])
