@@ -159,6 +159,7 @@ def client_reply(context: Context, arguments: list[bytes]) -> Reply:
     word = arguments[2].upper()
     if word == b"ON":
         session.reply_mode = ReplyMode.ON
+        context.note_connection_change()
     elif word == b"OFF":
         session.reply_mode = ReplyMode.OFF
     elif word != b"SKIP":

@@ -143,6 +143,7 @@ def discard(context: Context, arguments: list[bytes]) -> Reply:
     if context.session.queue is None:
         raise CommandError(DISCARD_WITHOUT_MULTI)
     give_up(context)
+    context.note_connection_change()
     return OK
 
 

@@ -153,6 +153,22 @@ async def test_an_undone_tick_closes_a_connection_that_has_just_changed(
     assert client.socket.is_closed is not is_earlier
 
 
+@pytest.mark.parametrize(
+    ("begin", "end"), [("MULTI", "DISCARD"), ("CLIENT REPLY OFF", "CLIENT REPLY ON")]
+)
+async def test_an_undone_tick_closes_a_connection_that_has_just_left_a_mode(
+    servers: JoinedServers, autojump_clock: Clock, begin: str, end: str
+) -> None:
+    """The client would expect QUEUED, or no reply, for its next commands."""
+    client = servers.connect(1)
+    client.send(begin)
+    await trio.sleep(1)
+    await client.take()
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    assert await client.pipeline(end, f"SET {A} 1") == ["ERR undone"] * 2
+    assert client.socket.is_closed
+
+
 async def test_an_undone_tick_does_not_close_a_connection_for_select(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
