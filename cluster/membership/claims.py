@@ -305,8 +305,11 @@ class Claims:
     def _add_member(self, claim: Alive, now: float) -> None:
         local = self._local
         if self._is_crowded_out(claim.node):
-            local.count("claims_crowded")
-            return
+            gone = [m for m in local.table if not (m.status.is_live or self._is_in_map(m.node))]
+            if not gone:
+                local.count("claims_crowded")
+                return
+            self.forget(min(gone, key=lambda member: member.changed_at), is_removed=False)
         member = self._insert(claim, MemberStatus.ALIVE, now)
         local.broadcast(claim)
         local.announce(member, None)

@@ -364,6 +364,19 @@ def test_nodes_outside_the_map_do_not_take_the_place_of_a_member() -> None:
     assert (node.status(strangers[-1]), node.status(B)) == (None, ALIVE)
 
 
+def test_dead_nodes_outside_the_map_do_not_keep_a_new_node_out() -> None:
+    node, rng = LoneNode(2), Random(7000)
+    node.core.set_starts({OWN: 0, A: 0, B: 0}, node.now)
+    node.hear(A, Dead(B, alive(B).precedence, A))
+    strangers = [replace(alive(C), node=NodeId(new_id(rng))) for _ in range(STRANGERS_MAX)]
+    for claim in strangers:
+        node.pass_time(0.001)
+        node.hear(A, claim, Dead(claim.node, claim.precedence, A))
+    node.hear(C, alive(C))
+    assert (node.status(C), node.status(B)) == (ALIVE, DEAD)
+    assert [node.status(claim.node) for claim in strangers[:2]] == [None, DEAD]
+
+
 def test_a_node_outside_the_map_must_reply_before_it_counts() -> None:
     for status in (ALIVE, DEAD):
         node = LoneNode(1)
