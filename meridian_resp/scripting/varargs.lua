@@ -10,9 +10,14 @@ local find, match, sub, concat = string.find, string.match, string.sub, table.co
 
 -- A method has one more: `self`.
 local PARAMETERS_MAX = 2
-local BEFORE_BODY, AFTER_BODY = ' return (function(...) ', ' end)(meridian_unpack(arg, 1, arg.n)) '
+local BEFORE_BODY, AFTER_BODY = ' return (function(...) ', ' end)(meridian_unpack(arg)) '
 -- A script may have its own `unpack`, and a library has no globals while it is loaded.
 local BEFORE_CHUNK, AFTER_CHUNK = 'local meridian_unpack = ... return function(...) ', '\nend'
+
+-- The script can call this too, so it must not get Lua's `unpack`: see `unpack` in sandbox.lua.
+local function unpack_varargs(values)
+  return unpack(values, 1, values.n)
+end
 
 -- The last position of the string or comment that starts at `at`, if one does.
 local function end_of_text(source, at, first)
@@ -97,7 +102,7 @@ return function(source, name)
   local changed, refusal = rewritten(source)
   if changed then
     f, message = loadstring(changed, name)
-    return f and setfenv(f, {})(unpack), message
+    return f and setfenv(f, {})(unpack_varargs), message
   end
   return not refusal and f or nil, refusal
 end

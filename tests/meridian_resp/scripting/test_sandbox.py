@@ -17,6 +17,11 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("return {unpack({}, '-2147483648', '2147483647')}", TOO_MANY),
         ("return {unpack({}, 2^31, 2^31 - 1)}", TOO_MANY),
         ("return {unpack({1}, 1 - 2^31)}", TOO_MANY),
+        (
+            "local function f(a, b, c, ...) return ... end "
+            "return {meridian_unpack({7, n = 1}, 0, 2^31 - 1)}",
+            b"*1\r\n:7\r\n",
+        ),
         ("return {unpack({[0] = 7, 8}, 0)}", b"*2\r\n:7\r\n:8\r\n"),
         ("local s = ('-'):rep(20000) return {s:find(s, 1, true)}", b":20000"),
         (
