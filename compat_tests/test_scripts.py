@@ -94,6 +94,7 @@ return {xpcall(function() redis.call('nonsense') end, function(e) return e.err e
 local f = coroutine.wrap(function(a) return coroutine.yield(a + 1) * 2 end) return {f(1), f(5)}
 local c = coroutine.create(function() error('in it') end) return {coroutine.resume(c)}
 return loadstring('return 1 + 1')()
+return {select('#', loadstring('return 1')), select('#', load(function() end))}
 return tostring(loadstring('return +'))
 return {loadstring('return +')}
 return select(2, loadstring('return +', 'mine'))

@@ -354,14 +354,18 @@ local function compiled(source, name)
   return setfenv(f, environment)
 end
 
+-- Prevents a tail call, so that the caller's variable still refers to the name of the chunk.
+local function results(...)
+  return ...
+end
+
 function globals.loadstring(source, name)
   if type(source) ~= 'string' and type(source) ~= 'number' then
     error("bad argument #1 to 'loadstring' (string expected, got " .. type(source) .. ')', 2)
   end
   source = tostring(source)
   local chunk = match(tostring(name or source), '^[^%z]*')
-  local f, message = compiled(source, chunk)
-  return f, message
+  return results(compiled(source, chunk))
 end
 
 function globals.load(reader, name)
@@ -377,8 +381,7 @@ function globals.load(reader, name)
     pieces[#pieces + 1] = piece
   end
   local chunk = name and match(tostring(name), '^[^%z]*') or LOADED
-  local f, message = compiled(concat(pieces), chunk)
-  return f, message
+  return results(compiled(concat(pieces), chunk))
 end
 
 -- --- coroutines ---
