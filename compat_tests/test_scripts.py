@@ -201,6 +201,7 @@ local t = {} t[1] = t local x = cjson.encode(t)
 return cjson.decode('[1, 2.5, -3e2, "x", true, false]')
 return cjson.decode('{"a": {"b": [10]}}').a.b[1]
 return tostring(cjson.decode('null') == cjson.null)
+return tostring(cjson.null)
 return cjson.decode([["\\u00e9\\ud83d\\ude00\\n\\/\\""]])
 return cjson.decode(' \t\r\n 5 ')
 return tostring(cjson.decode('12345678901234567890'))

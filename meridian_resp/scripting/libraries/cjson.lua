@@ -13,6 +13,11 @@ local concat, floor, huge = table.concat, math.floor, math.huge
 
 local INT_MAX = 2147483647
 
+-- In Redis it is a null pointer, so its text is always the same.
+debug.setmetatable(null, {
+  __tostring = function() return 'userdata: (nil)' end, __metatable = false,
+})
+
 local escapes = {
   ['"'] = '\\"', ['\\'] = '\\\\', ['/'] = '\\/', ['\127'] = '\\u007f',
   ['\b'] = '\\b', ['\t'] = '\\t', ['\n'] = '\\n', ['\f'] = '\\f', ['\r'] = '\\r',

@@ -42,6 +42,8 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("return {struct.unpack('B', 'abcd', 4.5)}", b":100\r\n:5\r\n"),
         ("local t = {} table.insert(t, loadstring('return 7')) return t[1]()", b":7\r\n"),
         ("return select('#', load(function() end))", b":1\r\n"),
+        ("return tostring(cjson.decode('null'))", b"userdata: (nil)\r\n"),
+        ("return not getmetatable(cjson.null)", b":1\r\n"),
         ("return cjson.encode({[1798531200123] = 1})", b'{"1798531200123":1}'),
         ("return cjson.decode(cjson.encode({7, [2^31] = 8}))['2147483648']", b":8\r\n"),
         ("return cjson.encode({redis.call('set', 'a', 1)})", b'[{"ok":"OK"}]'),
