@@ -230,7 +230,7 @@ local function number_at(text, at)
   word = sub(word, #sign + 1)
   for _, name in next, {'infinity', 'inf', 'nan'} do
     if sub(word, 1, #name) == name then
-      local value = name == 'nan' and 0 / 0 or huge
+      local value = name == 'nan' and tonumber('nan') or huge
       return sign == '-' and -value or value, at + #sign + #name
     end
   end

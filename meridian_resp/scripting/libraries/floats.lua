@@ -2,6 +2,10 @@
 
 local char, byte = string.char, string.byte
 local floor, frexp, ldexp, huge = math.floor, math.frexp, math.ldexp, math.huge
+local tostring = tostring
+
+-- Without a sign. That of 0 / 0 depends on the processor.
+local NAN = tonumber('nan')
 
 -- The sign bit, the exponent with its bias and the integer mantissa of a number.
 local function parts(number, mantissa_bits, exponent_bits)
@@ -12,7 +16,7 @@ local function parts(number, mantissa_bits, exponent_bits)
     sign, number = 1, -number
   end
   if number ~= number then
-    return 1, exponent_max, 2 ^ (mantissa_bits - 1)
+    return byte(tostring(number)) == byte('-') and 1 or 0, exponent_max, 2 ^ (mantissa_bits - 1)
   elseif number == 0 then
     return sign, 0, 0
   elseif number == huge then
@@ -46,7 +50,7 @@ local function number_of(sign, exponent, mantissa, mantissa_bits, exponent_bits)
   local bias = 2 ^ (exponent_bits - 1) - 1
   local number
   if exponent == 2 * bias + 1 then
-    number = mantissa == 0 and huge or 0 / 0
+    number = mantissa == 0 and huge or NAN
   elseif exponent == 0 then
     number = ldexp(mantissa, 1 - bias - mantissa_bits)
   else

@@ -44,6 +44,11 @@ FAILING = "setmetatable({err = 'MINE'}, {__index = function() redis.call('no') e
         ("return select('#', load(function() end))", b":1\r\n"),
         ("return tostring(cjson.decode('null'))", b"userdata: (nil)\r\n"),
         ("return not getmetatable(cjson.null)", b":1\r\n"),
+        ("return tostring(cjson.decode('NaN'))", b"$3\r\nnan\r\n"),
+        (
+            r"return struct.pack('>ff', struct.unpack('>ff', '\127\192\0\0\255\192\0\0'))",
+            b"\x7f\xc0\0\0\xff\xc0\0\0",
+        ),
         ("return cjson.encode({[1798531200123] = 1})", b'{"1798531200123":1}'),
         ("return cjson.decode(cjson.encode({7, [2^31] = 8}))['2147483648']", b":8\r\n"),
         ("return cjson.encode({redis.call('set', 'a', 1)})", b'[{"ok":"OK"}]'),
