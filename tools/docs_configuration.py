@@ -45,7 +45,8 @@ bytes; `m`, `mb`, `g` and `gb` likewise.
 * **The command line** is parsed like that of redis-server 7: `--save 900 1`,
   `--save "900 1 60 9"`, `--save` and `"--maxmemory 128mb"` work. `--name=value` is an addition.
 * **A redis.conf** works with its quoting, units, `include` and repeated lines, also after Redis
-  has rewritten it. The rules of `user default` replace `requirepass`, as in Redis.
+  has rewritten it. The rules of `user default` replace `requirepass`, as in Redis. A relative
+  `include` is looked up in the `dir` of an earlier line, and then in the working directory.
 * **Directives without an effect** are listed in a warning at start, with the reason, unless they
   only repeat a default of Redis.
 * **Directives that protect data or access** are never ignored. The server does not start with

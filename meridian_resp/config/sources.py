@@ -13,6 +13,7 @@ from __future__ import annotations
 import codecs
 import enum
 import glob
+import os
 import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -78,13 +79,20 @@ def read_redis_conf(path: Path) -> list[Assignment]:
     return with_includes(parse_redis_conf(read_text(path), str(path)))
 
 
-def with_includes(assignments: Iterable[Assignment], depth: int = 0) -> list[Assignment]:
+def with_includes(assignments: Iterable[Assignment]) -> list[Assignment]:
     """Replaces each `include` by the assignments of its files.
 
     Raises:
         StartError: as `read_redis_conf`.
     """
     result: list[Assignment] = []
+    _add_with_includes(assignments, result, depth=0)
+    return result
+
+
+def _add_with_includes(
+    assignments: Iterable[Assignment], result: list[Assignment], depth: int
+) -> None:
     for assignment in assignments:
         if assignment.name.lower() != "include":
             result.append(assignment)
@@ -94,18 +102,22 @@ def with_includes(assignments: Iterable[Assignment], depth: int = 0) -> list[Ass
             raise StartError((f"{place}: include must be followed by one path",))
         if depth == _INCLUDE_DEPTH_MAX:
             raise StartError((f"{place}: more than {depth} files include each other",))
-        for path in _included_files(assignment.arguments[0], place):
-            result += with_includes(parse_redis_conf(read_text(path), str(path)), depth + 1)
-    return result
+        directories = [word for it in result if it.name.lower() == "dir" for word in it.arguments]
+        for path in _included_files(assignment.arguments[0], directories[-1:], place):
+            _add_with_includes(parse_redis_conf(read_text(path), str(path)), result, depth + 1)
 
 
-def _included_files(pattern: str, place: str) -> list[Path]:
-    """The files of an `include`. A pattern may match none, but a plain path must exist."""
-    if glob.has_magic(pattern):
-        return [Path(name) for name in sorted(glob.glob(pattern))]
-    if not Path(pattern).is_file():
+def _included_files(pattern: str, directories: list[str], place: str) -> list[Path]:
+    """The files of an `include`. A pattern may match none, but a plain path must exist.
+
+    Redis changes its working directory at `dir`, so a relative path is looked up there first.
+    """
+    for directory in (*directories, ""):
+        if names := glob.glob(os.path.join(glob.escape(directory), pattern)):
+            return [Path(name) for name in sorted(names)]
+    if not glob.has_magic(pattern):
         raise StartError((f"{place}: cannot read the included file {pattern}",))
-    return [Path(pattern)]
+    return []
 
 
 def parse_redis_conf(text: str, where: str) -> list[Assignment]:

@@ -375,3 +375,23 @@ def test_files_can_be_included_from_the_command_line(tmp_path: Path) -> None:
     assert (settings.hz, settings.timeout_s) == (20, 5)
     (warning,) = settings.start_warnings
     assert "no-such-thing" in warning
+
+
+@pytest.mark.parametrize("written", ["conf.d/a.conf", "conf.d/*.conf"])
+def test_an_include_after_dir_is_found_there_as_in_redis(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, written: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for directory, password in ((".", "here"), ("[data]", "there")):
+        Path(directory, "conf.d").mkdir(parents=True)
+        Path(directory, "conf.d/a.conf").write_text(f"requirepass {password}\n")
+    Path("dir.conf").write_text("dir [data]\n")
+    Path("nested.conf").write_text(f"include {written}\n")
+    for text, password in (
+        (f"dir [data]\ninclude {written}", b"there"),
+        ("include dir.conf\ninclude nested.conf", b"there"),
+        (f"include {written}\ndir [data]", b"here"),
+        (f"dir missing\ninclude {written}", b"here"),
+    ):
+        Path("redis.conf").write_text(text)
+        assert load(["redis.conf"]).requirepass == password
