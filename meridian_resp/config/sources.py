@@ -14,6 +14,7 @@ import codecs
 import enum
 import glob
 import os
+import re
 import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -33,6 +34,9 @@ _WIDE_ENCODINGS = {
     codecs.BOM_UTF16_LE: "UTF-16",
     codecs.BOM_UTF16_BE: "UTF-16",
 }
+_MODE_WITH_BASE = re.compile(
+    r"""^[ \t]*["']?unixsocketperm["']?[ \t]*=[ \t]*0[box]""", re.IGNORECASE | re.MULTILINE
+)
 #: A word that begins with one of these is a rule of a user, not a name.
 RULE_SIGNS = tuple("+-~%&<>#!(")
 
@@ -289,6 +293,9 @@ def parse_toml(text: str, where: str) -> list[Assignment]:
     assignments: list[Assignment] = []
     for key, value in document.items():
         lines = _lines_of_users(value) if key.lower() == "user" else None
+        if key.lower() == "unixsocketperm" and _MODE_WITH_BASE.search(text):
+            # 0o660 is 432, and those digits in octal would let all users write.
+            lines = [(f"{value:o}",)] if isinstance(value, int) else None
         if not lines and (words := words_of_value(value)) is not None:
             lines = [words]
         if not lines:

@@ -395,3 +395,13 @@ def test_an_include_after_dir_is_found_there_as_in_redis(
     ):
         Path("redis.conf").write_text(text)
         assert load(["redis.conf"]).requirepass == password
+
+
+@pytest.mark.parametrize("written", ["0o660", "660", '"660"', "0x1b0"])
+def test_toml_can_give_the_mode_of_the_socket_in_its_own_octal(
+    tmp_path: Path, written: str
+) -> None:
+    path = tmp_path / "meridian.toml"
+    path.write_text(f"# unixsocketperm = 0o700\nport = 0o660\nunixsocketperm = {written}\n")
+    settings = load([str(path)])
+    assert (settings.unixsocketperm, settings.port) == (0o660, 0o660)
