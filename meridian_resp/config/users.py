@@ -13,6 +13,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import dropwhile
 from typing import Final
 
 import attrs
@@ -241,12 +242,12 @@ class RuleParser:
         if not word.startswith(("+", "-")):
             raise ValueRefusedError(SYNTAX)
         self._check_name(word)
-        if selector.commands == (f"{word[0]}@all",):
-            return selector
-        name = word[1:]
+        name, (first, *earlier) = word[1:], selector.commands
         # The new rule overrides earlier ones for the same name and for its subcommands.
-        kept = [one for one in selector.commands if not f"{one[1:]}|".startswith(f"{name}|")]
-        return attrs.evolve(selector, commands=(*kept, word))
+        kept = [one for one in earlier if not f"{one[1:]}|".startswith(f"{name}|")]
+        # Rules that directly follow the first and have its sign change nothing.
+        effective = dropwhile(lambda one: one[0] == first[0], (*kept, word))
+        return attrs.evolve(selector, commands=(first, *effective))
 
     def _check_name(self, rule: str) -> None:
         name, names = rule[1:], self.names

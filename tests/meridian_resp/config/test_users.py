@@ -17,6 +17,7 @@ from meridian_resp.config.users import RuleError, RuleParser, User
 
 TEXTS = st.text("ab*()\"'\\#|~é\udcff", max_size=4)
 RULES = st.builds(str.__add__, st.sampled_from(["~", "%R~", "%W~", "&", "+get|", "-", ">"]), TEXTS)
+RULES |= st.builds(str.__add__, st.sampled_from("+-"), st.sampled_from(["a", "a|b", "@c"]))
 SELECTORS = st.lists(RULES, max_size=3).map(lambda rules: f"({' '.join(rules)})")
 
 
@@ -148,3 +149,16 @@ def test_mistakes_stop_the_start(tmp_path: Path, text: str, acl: str, problem: s
     with pytest.raises(StartError, match=problem) as refused:
         loaded(tmp_path, f"dir {tmp_path}\n{text}\n")
     assert "secret" not in str(refused.value).replace("cluster-secret", "")
+
+
+@pytest.mark.parametrize(
+    ("rules", "left"),
+    [("+get -get", ""), ("+@all -get +get", "+@all"), ("+get -set -del +ping +get", "+ping +get")],
+)
+def test_a_user_is_rewritten_after_a_rule_was_taken_back(
+    tmp_path: Path, rules: str, left: str
+) -> None:
+    settings = loaded(tmp_path, "")
+    settings.change_users({"alice": user(rules)})
+    rewrite(settings)
+    assert load([str(tmp_path / "redis.conf")]).user == {"alice": user(left)}
