@@ -100,7 +100,7 @@ def rewritten(text: str, path: Path, current: Parameters) -> str:
         for parameter in _differing(text, path, current):
             value = getattr(current, parameter.attribute)
             for arguments in parameter.type.overriding_lines(value):
-                text += redis_conf_line(parameter.name, arguments)
+                text = text.removesuffix("\n") + "\n" + redis_conf_line(parameter.name, arguments)
     remaining = _differing(text, path, current)
     if remaining:
         names = ", ".join(parameter.name for parameter in remaining)

@@ -342,3 +342,13 @@ def test_no_file_is_written_with_which_the_server_would_not_start(tmp_path: Path
 def test_only_a_line_feed_ends_a_toml_comment() -> None:
     text = "# pasted\u2028text\nhz = 20\n"
     assert rewritten(text, TOML_FILE, Settings(hz=30)) == text.replace("20", "30")
+
+
+def test_an_include_without_a_line_end_is_overridden(tmp_path: Path) -> None:
+    (tmp_path / "included.conf").write_text("hz 20\n")
+    path = tmp_path / REDIS_FILE
+    path.write_text(f"hz 15\ninclude {tmp_path}/included.conf")
+    settings = load([str(path)])
+    settings.hz = 30
+    rewrite(settings)
+    assert load([str(path)]).hz == 30
