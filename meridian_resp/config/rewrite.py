@@ -90,8 +90,9 @@ def rewritten(text: str, path: Path, current: Parameters) -> str:
         StartError: the text, or an included file, cannot be parsed.
     """
     is_toml = is_toml_file(str(path))
+    differing = _differing(text, path, current)  # first, because it validates the text
     statements = split_toml(text) if is_toml else split_redis_conf(text)
-    for parameter in _differing(text, path, current):
+    for parameter in differing:
         lines = _lines(parameter, current, is_toml=is_toml)
         statements = _replace_statements(statements, parameter, lines)
     text = "".join(statement.text for statement in statements)

@@ -352,3 +352,10 @@ def test_an_include_without_a_line_end_is_overridden(tmp_path: Path) -> None:
     settings.hz = 30
     rewrite(settings)
     assert load([str(path)]).hz == 30
+
+
+def test_a_toml_file_that_has_become_invalid_is_an_error(tmp_path: Path) -> None:
+    path = tmp_path / TOML_FILE
+    path.write_text("hz = \n")
+    with pytest.raises(RewriteError, match="is not a TOML file"):
+        rewrite(Settings(config_file=path))
