@@ -263,13 +263,18 @@ def _comment(part: str) -> str:
 def replace_file(path: Path, content: bytes) -> None:
     """Writes the file in one step, so that no reader sees a part of it. Raises OSError."""
     target = path.resolve()
-    mode = target.stat().st_mode & 0o7777 if target.exists() else 0o600
+    old = target.stat() if target.exists() else None
     descriptor, temporary = tempfile.mkstemp(prefix=f".{target.name}.", dir=target.parent)
     try:
         with open(descriptor, "wb") as file:
             file.write(content)
             file.flush()
-            os.fchmod(file.fileno(), mode)
+            if old is not None:
+                # Only root can keep another owner, and only a member can keep the group.
+                with contextlib.suppress(OSError):
+                    os.fchown(file.fileno(), -1, old.st_gid)
+                    os.fchown(file.fileno(), old.st_uid, -1)
+                os.fchmod(file.fileno(), old.st_mode & 0o7777)
             os.fsync(file.fileno())
         os.replace(temporary, target)
     except OSError:

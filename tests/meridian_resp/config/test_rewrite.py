@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import os
 import stat
 import tomllib
 from pathlib import Path
@@ -359,3 +360,13 @@ def test_a_toml_file_that_has_become_invalid_is_an_error(tmp_path: Path) -> None
     path.write_text("hz = \n")
     with pytest.raises(RewriteError, match="is not a TOML file"):
         rewrite(Settings(config_file=path))
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
+def test_a_file_keeps_its_owner_and_group(tmp_path: Path) -> None:
+    path = tmp_path / REDIS_FILE
+    path.write_text("hz 10\n")
+    os.chown(path, 1234, 4321)
+    rewrite(Settings(config_file=path, hz=20))
+    assert "hz 20\n" in path.read_text()
+    assert (path.stat().st_uid, path.stat().st_gid) == (1234, 4321)
