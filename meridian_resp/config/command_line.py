@@ -106,7 +106,7 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
         if not values and f"--{name}" in _ACTIONS:
             return CommandLine(_ACTIONS[f"--{name}"])
         if name == "config":
-            if len(values) != 1:
+            if len(values) != 1 or not values[0]:
                 raise StartError(("--config needs one value, the path of a file",))
             files += values
         else:

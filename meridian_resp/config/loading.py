@@ -82,7 +82,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
         set_defaults(settings, from_redis_conf=True)
     if line.file:
         settings.config_file = Path(line.file).absolute()
-    applied = apply([*_read_sources(line), *with_includes(line.assignments)], settings)
+    applied = apply(_read_sources(line), settings)
     problems = applied.problems
     if is_toml:
         problems += [_unknown_key(given) for given in applied.unknown]
@@ -147,8 +147,8 @@ def _read_sources(line: CommandLine) -> list[Assignment]:
         assignments += read_redis_conf(Path(line.file))
     if line.reads_standard_input:
         text = decode(sys.stdin.buffer.read(), "standard input")
-        assignments += with_includes(parse_redis_conf(text, "standard input"))
-    return assignments
+        assignments = with_includes(parse_redis_conf(text, "standard input"), assignments)
+    return with_includes(line.assignments, assignments)
 
 
 @attrs.frozen

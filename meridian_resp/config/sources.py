@@ -83,13 +83,15 @@ def read_redis_conf(path: Path) -> list[Assignment]:
     return with_includes(parse_redis_conf(read_text(path), str(path)))
 
 
-def with_includes(assignments: Iterable[Assignment]) -> list[Assignment]:
-    """Replaces each `include` by the assignments of its files.
+def with_includes(
+    assignments: Iterable[Assignment], earlier: Iterable[Assignment] = ()
+) -> list[Assignment]:
+    """Returns `earlier` and the assignments, with each `include` replaced by those of its files.
 
     Raises:
         StartError: as `read_redis_conf`.
     """
-    result: list[Assignment] = []
+    result = list(earlier)
     _add_with_includes(assignments, result, depth=0)
     return result
 
@@ -117,11 +119,23 @@ def _included_files(pattern: str, directories: list[str], place: str) -> list[Pa
     Redis changes its working directory at `dir`, so a relative path is looked up there first.
     """
     for directory in (*directories, ""):
+        if magic := re.search(r"[*?[]", pattern):
+            _require_listing(Path(directory, os.path.dirname(pattern[: magic.start()])), place)
         if names := glob.glob(os.path.join(glob.escape(directory), pattern)):
             return [Path(name) for name in sorted(names)]
     if not glob.has_magic(pattern):
         raise StartError((f"{place}: cannot read the included file {pattern}",))
     return []
+
+
+def _require_listing(directory: Path, place: str) -> None:
+    """Raises StartError where `glob` would hide an error, and with it the included files."""
+    try:
+        os.scandir(directory).close()
+    except (FileNotFoundError, NotADirectoryError):
+        pass
+    except OSError as error:
+        raise StartError((f"{place}: cannot list {directory}: {error.strerror}",)) from None
 
 
 def parse_redis_conf(text: str, where: str) -> list[Assignment]:

@@ -87,6 +87,7 @@ def test_files_are_given_first_or_by_name(
         (["redis.conf", "other.conf"], "other.conf belongs to no option"),
         (["redis.conf", "--config", "m.toml"], "one configuration file"),
         (["--config"], "--config needs one value"),
+        (["--config", ""], "--config needs one value"),
         (["--config", "a", "b"], "--config needs one value"),
         (["-p", "7401"], "-p belongs to no option"),
         (["--"], "-- is not followed by the name of an option"),

@@ -395,6 +395,8 @@ def test_an_include_after_dir_is_found_there_as_in_redis(
     ):
         Path("redis.conf").write_text(text)
         assert load(["redis.conf"]).requirepass == password
+    Path("redis.conf").write_text("dir [data]")
+    assert load(["redis.conf", "--include", written]).requirepass == b"there"
 
 
 @pytest.mark.parametrize("written", ["0o660", "660", '"660"', "0x1b0"])
@@ -405,3 +407,11 @@ def test_toml_can_give_the_mode_of_the_socket_in_its_own_octal(
     path.write_text(f"# unixsocketperm = 0o700\nport = 0o660\nunixsocketperm = {written}\n")
     settings = load([str(path)])
     assert (settings.unixsocketperm, settings.port) == (0o660, 0o660)
+
+
+def test_a_pattern_in_an_unreadable_directory_stops_the_start(tmp_path: Path) -> None:
+    """Its files may have a password. Unlike a mode, a loop of links stops root too."""
+    (tmp_path / "conf.d").symlink_to("conf.d")
+    with pytest.raises(StartError, match=r"cannot list .*conf\.d"):
+        load(["--include", f"{tmp_path}/conf.d/*.conf"])
+    load(["--include", f"{tmp_path}/missing/*.conf"])
