@@ -99,7 +99,8 @@ def encode_listpack(items: Sequence[bytes | int]) -> bytes:
 def _back_length_bytes(length: int) -> int:
     """Returns the size of the length that follows an entry of a listpack, 7 bits per byte.
 
-    Some of these lengths have a leading zero byte.
+    The lengths 2^14 - 1, 2^21 - 1 and 2^28 - 1 have a leading zero byte, which Redis 7 needs.
+    Redis 8.8 and Valkey 9.1 leave it out.
     """
     return 1 if length < 128 else -(-(length + 1).bit_length() // 7)
 
@@ -142,7 +143,10 @@ def listpack_items(data: bytes) -> Iterator[bytes]:
     while (start := cursor.at) < cursor.end:
         item = _listpack_item(cursor)
         length, repeated = cursor.at - start, 0
-        for byte in cursor.take(_back_length_bytes(length)):
+        back_length = cursor.take((length.bit_length() + 6) // 7)
+        if not back_length[0]:  # see `_back_length_bytes`
+            back_length += cursor.take(1)
+        for byte in back_length:
             repeated = repeated << 7 | byte & 0x7F
         require(repeated == length)
         count += 1

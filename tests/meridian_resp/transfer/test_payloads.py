@@ -113,6 +113,22 @@ def stream_node(items: list[bytes | int], entries: int) -> bytes:
     return b"\x0f\x01\x10%b%b%c\x06\0\0" % (ID, node, entries)
 
 
+@pytest.mark.parametrize(
+    ("length", "back_length"),
+    [(16383, "00ffff"), (16383, "7fff"), (2097151, "00ffffff"), (2097151, "7fffff")],
+    ids=["Redis 7", "Redis 8.8", "Redis 7, longer", "Redis 8.8, longer"],
+)
+def test_the_length_after_an_entry_of_a_listpack_has_two_forms(
+    length: int, back_length: str
+) -> None:
+    text = bytes(length - 5)
+    entries = b"\xf0" + len(text).to_bytes(4, "little") + text + bytes.fromhex(back_length)
+    entries += b"\x81a\x02"
+    listpack = (len(entries) + 7).to_bytes(4, "little") + b"\x02\0" + entries + b"\xff"
+    value = read(b"\x12\x01\x02" + encode_string(listpack), len(text))
+    assert list(value.elements) == [text, b"a"]
+
+
 def test_counters_of_a_stream_that_have_overflowed_in_redis_stop_at_their_limit() -> None:
     overflowed = b"\x81" + (1 << 63).to_bytes(8)
     stream = read(
