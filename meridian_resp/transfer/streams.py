@@ -214,10 +214,11 @@ class StreamReader:
         require(stream.find_group(name) is None)
         yield from self._put(ConsumerGroup(name, tag_of(name)).record(last_id, read))
         group, total = stream.groups[tag_of(name)], cursor.length()
-        unowned: dict[int, tuple[int, int]] = {}
+        # By raw ids, because a client can choose integers that all have the same hash.
+        unowned: dict[bytes, tuple[int, int]] = {}
         for _ in range(total):
-            entry_id = id_of(cursor.take(ID_BYTES))
-            unowned[entry_id] = self._time(), cursor.length()
+            raw_id = cursor.take(ID_BYTES)
+            unowned[raw_id] = self._time(), cursor.length()
             yield from self._pause()
         for _ in range(cursor.length()):
             consumer = yield from self._name()
@@ -227,9 +228,10 @@ class StreamReader:
             if self._revision >= 3:
                 cursor.take(_TIME.size)  # when it last got an entry, which no command here shows
             for _ in range(cursor.length()):
-                entry_id = id_of(cursor.take(ID_BYTES))
-                require(entry_id in unowned)
-                yield from self._put(group.delivery_record(entry_id, tag, *unowned.pop(entry_id)))
+                raw_id = cursor.take(ID_BYTES)
+                require(raw_id in unowned)
+                delivery = group.delivery_record(id_of(raw_id), tag, *unowned.pop(raw_id))
+                yield from self._put(delivery)
         require(len(group.pending) == total)
         require(self._revision < 5 or cursor.length() == 0)  # entries that XNACK has released
 

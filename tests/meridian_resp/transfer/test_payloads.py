@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import finish
 from meridian_resp.transfer import payloads
-from meridian_resp.transfer.encodings import encode_listpack, encode_string
+from meridian_resp.transfer.encodings import encode_length, encode_listpack, encode_string
 from meridian_resp.transfer.payloads import PayloadReader, with_footer, write_payload
 from meridian_resp.types.sets.value import Set
 from tests.harness.documents import hex_example
@@ -135,6 +136,15 @@ def test_counters_of_a_stream_that_have_overflowed_in_redis_stop_at_their_limit(
         b"\x13\0\0\x05" + bytes(5) + b"%b\x01\x01g\x05\0%b\0\0" % (overflowed, overflowed)
     )
     assert stream.entries_added == stream.find_group(b"g").entries_read == (1 << 63) - 1
+
+
+def test_pending_ids_with_the_same_hash_do_not_take_quadratic_time() -> None:
+    """A dict with these numbers as keys would exceed the timeout of the test."""
+    count, modulus = 250_000, sys.hash_info.modulus
+    pending = [(number * modulus).to_bytes(16) + bytes(9) for number in range(count)]
+    group = b"\x01g" + bytes(3) + encode_length(count) + b"".join(pending) + b"\0"
+    with pytest.raises(CommandError, match="Bad data format"):  # they have no consumer
+        read(b"\x13" + bytes(9) + b"\x01" + group)
 
 
 def test_the_fields_of_a_stream_entry_are_limited() -> None:
