@@ -88,7 +88,7 @@ HELP = (
     (
         "RELOAD",
         "Flush all data to tables and empty the caches, so that everything that is read from\n"
-        "now on comes from disk.",
+        "now on comes from disk. A cluster node keeps the caches of its partitions.",
     ),
     (
         "SET-ACTIVE-EXPIRE <0|1>",
