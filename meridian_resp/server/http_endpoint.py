@@ -126,6 +126,8 @@ class HttpEndpoint:
                 await self._serve_requests(connection)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the peer closed the connection
+        except Exception:
+            logger.exception("Internal error in an HTTP connection")
         finally:
             self.connections -= 1
             with trio.CancelScope(shield=True, deadline=trio.current_time() + _SEND_S):

@@ -13,6 +13,7 @@ still from the same moment, since they are read before the first slice.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final
@@ -37,6 +38,8 @@ from storage.statistics import COMPACTION_BUCKETS_S, LevelStatistics
 
 _SLICE_SAMPLES: Final = 100
 _END_OF_OPENMETRICS: Final = b"# EOF\n"
+#: prometheus_client fails on such a version in `Accept`, or copies it into the content type.
+_MALFORMED_VERSION: Final = re.compile(r"version=(?![0-9]{1,4}(\.[0-9]{1,4}){2}[ \t]*([;,]|$))")
 
 
 class MeridianCollector(Collector):
@@ -82,7 +85,7 @@ async def render_metrics(collector: Collector, accept: str) -> tuple[bytes, str]
     `accept` is the request header that selects the text format of Prometheus or OpenMetrics. Other
     tasks run in between.
     """
-    encode, content_type = choose_encoder(accept)
+    encode, content_type = choose_encoder("" if _MALFORMED_VERSION.search(accept) else accept)
     families = iter(collector.collect())
     parts = []
     for family in families:

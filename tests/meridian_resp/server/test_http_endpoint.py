@@ -10,6 +10,7 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from logging.handlers import BufferingHandler
 
 import attrs
 import h11
@@ -138,10 +139,17 @@ async def test_metrics_page() -> None:
 
 async def test_metrics_page_as_openmetrics() -> None:
     """The Accept header chooses OpenMetrics."""
-    accept = "Accept: application/openmetrics-text;version=1.0.0\r\n"
+    accept = "Accept: application/openmetrics-text;version=1.0.0;q=0.5,a/b;version=0.0.4\r\n"
     _, headers, body = await ask("/metrics", headers=accept)
     assert headers["content-type"].startswith("application/openmetrics-text")
     assert body.endswith(b"# EOF\n")
+
+
+@pytest.mark.parametrize("version", ["2.é", "x", "1.0.0x", "1" * 5000], ids=lambda text: text[:6])
+@pytest.mark.parametrize("kind", ["application/openmetrics-text", "text/plain"])
+async def test_a_malformed_version_gets_the_default_format(kind: str, version: str) -> None:
+    status, headers, _ = await ask("/metrics", headers=f"Accept: {kind};version={version}\r\n")
+    assert (status, headers["content-type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
 
 
 async def test_status_page() -> None:
@@ -185,6 +193,21 @@ async def test_failure_of_a_page_is_500_and_logged(caplog: pytest.LogCaptureFixt
         (200, b"ok\n"),
     ]
     assert "not now" in caplog.text
+
+
+async def test_an_internal_error_ends_only_its_connection(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def fail() -> None:
+        raise RuntimeError("not now")
+
+    endpoint = HttpEndpoint(sources())
+    client, server = trio.testing.memory_stream_pair()
+    server.send_stream.send_all_hook = fail
+    await client.send_all(GET)
+    await endpoint.answer(server)
+    assert "not now" in caplog.text
+    assert endpoint.connections == 0
 
 
 async def test_connection_is_kept_alive() -> None:
@@ -268,7 +291,13 @@ def test_garbage_never_escapes(chunks: list[bytes], after_request: bool) -> None
         received = await talk(*first, *filter(None, chunks))
         assert received == b"" or received.startswith(b"HTTP/1.1 ")
 
-    trio.run(run)
+    logger, records = logging.getLogger(HttpEndpoint.__module__), BufferingHandler(100)
+    logger.addHandler(records)
+    try:
+        trio.run(run)
+    finally:
+        logger.removeHandler(records)
+    assert not records.buffer
 
 
 async def test_silent_connection_is_closed(clock: trio.testing.MockClock) -> None:
