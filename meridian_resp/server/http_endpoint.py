@@ -48,6 +48,10 @@ _SEND_S: Final = 5.0
 _LINGER_S: Final = 1.0
 _LINGER_BYTES_MAX: Final = 256 * 1024
 _RECEIVE_BYTES: Final = 16 * 1024
+#: The patterns of h11 take quadratic time for a run of whitespace: 7 s for 32 KB (2026-12-31).
+#: Line ends count too, because h11 joins folded lines.
+_TOO_MANY_BLANKS: Final = b" " * 65
+_AS_BLANKS: Final = bytes.maketrans(b"\t\r\n", b"   ")
 _TEXT: Final = "text/plain; charset=utf-8"
 #: Sent immediately to a Redis client, which would otherwise wait until its timeout.
 _NOT_RESP: Final = "this port (http-port) speaks HTTP; Redis clients connect to another one (port)"
@@ -202,6 +206,7 @@ class _Connection:
         self._protocol = h11.Connection(h11.SERVER, max_incomplete_event_size=HEADER_BYTES_MAX)
         self._is_head = False
         self._has_begun = False
+        self._input_end = b""
         self._waits = trio.CancelScope()
 
     def stop_waiting(self) -> None:
@@ -256,7 +261,14 @@ class _Connection:
                     if data[:1] == b"*":
                         raise _RefusedError(400, _NOT_RESP)
                     limit.deadline = trio.current_time() + REQUEST_S
+                self._check_whitespace(bytes(data))
                 protocol.receive_data(bytes(data))
+
+    def _check_whitespace(self, data: bytes) -> None:
+        recent = self._input_end + data.translate(_AS_BLANKS)
+        if _TOO_MANY_BLANKS in recent:
+            raise _RefusedError(400, "too much whitespace")
+        self._input_end = recent[-len(_TOO_MANY_BLANKS) :]
 
     async def send(self, page: _Page, *, is_last: bool = False) -> bool:
         """Sends a response; returns whether the connection can be used for another request.

@@ -280,6 +280,19 @@ async def test_hostile_requests_are_refused_and_closed(request_bytes: bytes, sta
     assert found[0][1]["connection"] == "close"
 
 
+@pytest.mark.parametrize(
+    ("start", "blanks"),
+    [(b"a:", b" \t"), (b"a:", b"\r\n "), (b"Transfer-Encoding: chunked\r\n\r\n1;", b"  ")],
+)
+@pytest.mark.parametrize("pieces", [1, 40])
+async def test_long_runs_of_whitespace_are_not_parsed(
+    start: bytes, blanks: bytes, pieces: int
+) -> None:
+    chunks = [blanks * (40 // pieces)] * pieces
+    data = await talk(b"GET / HTTP/1.1\r\nHost: x\r\n" + start, *chunks)
+    assert answers(data, ["GET"])[0][::2] == (400, b"too much whitespace\n")
+
+
 @given(st.lists(st.binary(max_size=60), max_size=6), st.booleans())
 def test_garbage_never_escapes(chunks: list[bytes], after_request: bool) -> None:
     """No bytes make the endpoint raise, or answer more than it was asked."""
