@@ -51,7 +51,7 @@ from meridian_resp.server.command_table import renamed_table
 from meridian_resp.server.faults import run_watched
 from meridian_resp.server.http_wiring import reachable_host, serve_http
 from meridian_resp.server.io import Io, Listener, SocketListener, SystemIo, listen_tcp, listen_unix
-from meridian_resp.server.logs import Log, set_up_logging
+from meridian_resp.server.logs import Log, drop_unwritten_output, set_up_logging
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.open_files import raise_open_files_limit
 from meridian_resp.server.signals import stop_on_signal
@@ -89,6 +89,7 @@ def main(settings: Settings, assignment: Assignment | None = None) -> int:
     except OSError as failure:
         sys.stderr.write(f"meridian: cannot open the logfile {_text(failure)}\n")
         return 1
+    atexit.register(drop_unwritten_output)
     supervisor = Supervisor() if assignment else find_supervisor(settings.supervised, os.environ)
     signal.signal(signal.SIGHUP, lambda number, frame: _reload(log, supervisor))
     try:

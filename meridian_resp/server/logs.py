@@ -95,3 +95,12 @@ def set_up_logging(settings: Settings) -> Log:
 
 def set_log_level(settings: Settings) -> None:
     logging.getLogger().setLevel(_LEVELS[settings.loglevel])
+
+
+def drop_unwritten_output() -> None:
+    """Must run at the exit. Python exits with 120 if it cannot flush standard output."""
+    try:
+        if sys.stdout is not None:
+            sys.stdout.flush()
+    except OSError:
+        sys.stdout = None

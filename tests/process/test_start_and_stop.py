@@ -73,6 +73,15 @@ def test_a_second_signal_ends_the_process_in_an_endless_script(tmp_path: Path) -
         assert wire.ask("GET a") == b"before"
 
 
+def test_a_closed_standard_output_keeps_the_exit_code(tmp_path: Path) -> None:
+    server = launch(tmp_path, environment={"PYTHONUNBUFFERED": ""})
+    server.wait_ready()
+    assert server.process.stdout is not None
+    server.process.stdout.close()
+    server.process.terminate()
+    assert server.process.wait(PATIENCE_S) == 0
+
+
 def test_a_hangup_opens_the_log_again(tmp_path: Path) -> None:
     path = tmp_path / "meridian.log"
     options = ("--logfile", str(path), "--supervised", "systemd")
