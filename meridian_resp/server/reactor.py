@@ -18,6 +18,7 @@ from __future__ import annotations
 import gc
 import logging
 from collections import deque
+from operator import methodcaller
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -32,11 +33,11 @@ from meridian_resp.server.io import (
     WRITING_EVENTS_MAX,
     Io,
 )
-from meridian_resp.session.session import SMALL_READ_BYTES, Session
+from meridian_resp.session.session import SMALL_READ_BYTES, Connection, Session
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from meridian_resp.config.settings import Settings
     from meridian_resp.server.beats import Beats
@@ -118,6 +119,8 @@ class Reactor:
         self.waits_for_sync = False
         #: `Keyspace.commit`, or a function that calls it while there are Redis replicas.
         self.commit_keyspace = self._keyspace.commit
+        #: Closes the connection of a session that has ended. A stopping server defers that.
+        self.close_connection: Callable[[Connection], None] = methodcaller("close")
         #: Set when a tick is undone, to the reason.
         self.failure = ""
 
@@ -446,7 +449,7 @@ class Reactor:
             logger.debug("Client %s closed: %s", session.address, session.close_reason)
             self._io.unregister(session.fd)
             self._sessions.remove(session)
-            session.connection.close()
+            self.close_connection(session.connection)
 
     async def drain(self) -> None:
         """Stops executing commands; returns when all clients have received their replies and are

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -267,6 +267,25 @@ def test_a_stop_lets_clients_take_their_replies(tmp_path: Path) -> None:
         server.process.send_signal(signal.SIGTERM)
         assert slow.read(1 << 30) == rest
         assert server.wait_end() == 0
+
+
+def test_input_during_a_stop_does_not_cost_a_client_its_replies(tmp_path: Path) -> None:
+    """Closing a socket with unread input resets the connection and discards its unsent output."""
+    with service_socket(tmp_path / "notify") as (service, environment):
+        server = launch(tmp_path / "data", "--supervised", "systemd", environment=environment)
+        assert service.recv(1000).startswith(b"READY=1")
+        with server.connect() as slow:
+            slow.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+            rest = begin_long_reply(slow)
+            server.process.terminate()
+            assert service.recv(1000).startswith(b"STOPPING=1")
+            slow.send("PING")
+            received = bytearray()
+            with suppress(ConnectionResetError):
+                while part := slow.socket.recv(256):  # slower than the server
+                    received += part
+        assert server.wait_end() == 0
+    assert len(received) == len(rest)
 
 
 def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
