@@ -166,8 +166,8 @@ class Acceptor:
             while len(accepted) < self._accepts_max:
                 connection, address, _ = self._listener.accept()
                 accepted.append((connection, address))
-        except BlockingIOError:
-            pass  # the backlog is empty
+        except (BlockingIOError, ConnectionAbortedError):
+            pass  # the backlog is empty, or only this connection has failed
         except OSError as failure:
             logger.warning("A peer's connection could not be accepted: %s", failure)
             self._poller.modify(self.number, 0)

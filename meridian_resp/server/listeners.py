@@ -59,7 +59,7 @@ class Listeners:
         for _ in range(ACCEPTS_PER_TICK):
             try:
                 connection, peer, own = listener.accept()
-            except BlockingIOError:
+            except (BlockingIOError, ConnectionAbortedError):  # any peer can cause the latter
                 return
             except OSError as failure:
                 # Usually there are too many open files. The socket stays ready, so the listener is

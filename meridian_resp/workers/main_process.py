@@ -355,7 +355,7 @@ class MainProcess:
             await trio.lowlevel.wait_readable(listener)
             try:
                 client, _ = listener.accept()
-            except BlockingIOError:
+            except (BlockingIOError, ConnectionAbortedError):  # any peer can cause the latter
                 continue
             except OSError as failure:
                 logger.warning("A connection could not be accepted: %s", failure)

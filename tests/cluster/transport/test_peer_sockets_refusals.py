@@ -206,6 +206,14 @@ def test_accepts_per_tick_are_limited() -> None:
     assert [len(acceptor.accept()) for _ in range(3)] == [3, 2, 0]
 
 
+def test_an_aborted_connection_does_not_pause_the_acceptor() -> None:
+    io = MemoryIo()
+    acceptor = Acceptor(io.listener, io, TransportOptions())
+    io.listener.failure = ConnectionAbortedError()
+    assert acceptor.accept() == []
+    assert not acceptor.is_paused
+
+
 def test_an_accept_error_pauses_the_listener() -> None:
     io = MemoryIo()
     acceptor = Acceptor(io.listener, io, TransportOptions())

@@ -26,6 +26,13 @@ def test_accept_errors_are_survived(caplog: pytest.LogCaptureFixture) -> None:
     assert server.ask(server.connect(), "PING") == PONG
 
 
+def test_an_aborted_connection_does_not_delay_the_next() -> None:
+    """Linux reports this error for a peer with the source port 0."""
+    server = SimulatedServer().open()
+    server.io.listener.failure = ConnectionAbortedError()
+    assert server.ask(server.connect(), "PING") == PONG
+
+
 def test_a_tick_accepts_a_bounded_number_of_connections() -> None:
     server = SimulatedServer().open()
     for _ in range(ACCEPTS_PER_TICK + 1):
