@@ -7,7 +7,7 @@ Reid, "A fast and practical bit-vector algorithm for the longest common subseque
 2001), so a row of thousands of columns costs about a microsecond. All rows are kept, a bit per
 cell, so that backtracking finds the same subsequence and ranges as Redis.
 
-Strings beyond `CELLS_AT_ONCE` are worked on in slices.
+A table with many cells or many rows is worked on in slices.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 #: Cells of the table (bits) that are filled in one slice: well below a millisecond.
 CELLS_AT_ONCE: Final = 1_000_000
-#: Steps of the walk back in one slice.
+#: Rows that are filled, or steps of the walk back, in one slice if the rows are short.
 STEPS_AT_ONCE: Final = 2_000
 #: Size of a cell in Redis, which refuses tables above proto-max-bulk-len.
 REDIS_CELL_BYTES: Final = 4
@@ -96,7 +96,7 @@ def lcs(context: Context, arguments: list[bytes]) -> Outcome:
     if cells * REDIS_CELL_BYTES > context.settings.proto_max_bulk_len_bytes:
         raise CommandError(TOO_LARGE)
     outcome = Slices(_answer(first, second, options))
-    return outcome if cells > CELLS_AT_ONCE else run_to_end(outcome)
+    return outcome if cells > CELLS_AT_ONCE or len(first) > STEPS_AT_ONCE else run_to_end(outcome)
 
 
 def _string(context: Context, key: bytes, live: Live | None) -> bytes:
@@ -128,12 +128,13 @@ def _parse_options(arguments: list[bytes]) -> LcsOptions:
 
 
 def _answer(first: bytes, second: bytes, options: LcsOptions) -> Generator[None, None, Reply]:
-    rows = yield from _fill_rows(first, second)
+    places = yield from _find_places(first, second)
+    rows = yield from _fill_rows(first, len(second), places)
     # Bits that are 0 in the last row are the columns where the length grew.
     length = len(second) - rows[-1].bit_count()
     if options.wants_length:
         return integer_reply(length)
-    found = yield from _walk_back(first, second, rows)
+    found = yield from _walk_back(first, second, places, rows)
     if not options.wants_ranges:
         return bulk(found.text)
     matches = [
@@ -154,18 +155,29 @@ def _range_reply(item: CommonRange, with_length: bool) -> bytes:
     return array(parts)
 
 
-def _fill_rows(first: bytes, second: bytes) -> Generator[None, None, list[int]]:
-    """The rows of the table: one before the first byte of `first`, then one per byte."""
-    columns = len(second)
-    everything = (1 << columns) - 1
+def _find_places(first: bytes, second: bytes) -> Generator[None, None, dict[int, int]]:
+    """Returns a bit for each column that has a byte, at least for the bytes of both strings."""
     places: dict[int, int] = {}
-    for byte in set(second):
+    for byte in set(first if len(first) < len(second) else second):
         bits = second.translate(bytes(0x31 if value == byte else 0x30 for value in range(256)))
         # int() of base 2 reads the first column as the highest bit: reverse the text.
         places[byte] = int(bits[::-1], 2)
+        yield
+    return places
+
+
+def _steps_at_once(columns: int) -> int:
+    return min(CELLS_AT_ONCE // (columns + 1) + 1, STEPS_AT_ONCE)
+
+
+def _fill_rows(
+    first: bytes, columns: int, places: dict[int, int]
+) -> Generator[None, None, list[int]]:
+    """The rows of the table: one before the first byte of `first`, then one per byte."""
+    everything = (1 << columns) - 1
     rows = [everything]
     row = everything
-    rows_at_once = CELLS_AT_ONCE // (columns + 1) + 1
+    rows_at_once = _steps_at_once(columns)
     for done, byte in enumerate(first, 1):
         matching = row & places.get(byte, 0)
         row = ((row + matching) | (row - matching)) & everything
@@ -175,13 +187,15 @@ def _fill_rows(first: bytes, second: bytes) -> Generator[None, None, list[int]]:
     return rows
 
 
-def _walk_back(first: bytes, second: bytes, rows: list[int]) -> Generator[None, None, Subsequence]:
+def _walk_back(
+    first: bytes, second: bytes, places: dict[int, int], rows: list[int]
+) -> Generator[None, None, Subsequence]:
     """Backtracks from the ends. On a tie it steps back in `second`, as Redis does."""
     at_first, at_second = len(first), len(second)
     text = bytearray()
     ranges: list[CommonRange] = []
     length = 0
-    steps = 0
+    steps, steps_at_once = 0, _steps_at_once(len(second))
     while at_first and at_second:
         is_match = first[at_first - 1] == second[at_second - 1]
         if length and not is_match:
@@ -193,11 +207,13 @@ def _walk_back(first: bytes, second: bytes, rows: list[int]) -> Generator[None, 
             text.append(first[at_first])
             length += 1
         elif rows[at_first] >> (at_second - 1) & 1:
-            at_second -= 1
+            # A step takes time for the whole row, so skip to the next match or growth.
+            stops = places.get(first[at_first - 1], 0) | ~rows[at_first]
+            at_second = (stops & ((1 << at_second) - 1)).bit_length()
         else:
             at_first -= 1
         steps += 1
-        if steps % STEPS_AT_ONCE == 0:
+        if steps % steps_at_once == 0:
             yield
     if length:
         ranges.append(CommonRange(at_first, at_second, length))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -144,3 +146,31 @@ def test_long_strings_are_worked_on_in_slices(runner: CommandRunner) -> None:
         slices += 1
     assert slices >= len(first) * len(second) // lcs.CELLS_AT_ONCE
     assert reply == b":1500\r\n"  # from `table`, which takes seconds for this
+
+
+def count_slices(first: bytes, second: bytes) -> int:
+    runner = CommandRunner()
+    runner.run(b"MSET", b"a", first, b"b", second)
+    outcome = runner.commands.by_name["lcs"].handler(runner, [b"lcs", b"a", b"b"])
+    return 1 + sum(1 for _ in outcome.steps) if isinstance(outcome, Slices) else 1
+
+
+@pytest.mark.parametrize("second", [b"", b"y"])
+def test_many_short_rows_are_worked_on_in_slices(second: bytes) -> None:
+    assert count_slices(b"x" * 20 * lcs.STEPS_AT_ONCE, second) >= 20
+
+
+def test_backtracking_passes_a_long_row_in_one_step() -> None:
+    """Each step costs as much as the row is long, so one for each column would be quadratic."""
+    assert count_slices(b"yz", b"x" * 400_000) < 10
+
+
+def test_the_work_on_a_long_string_is_not_repeated_for_each_of_its_byte_values() -> None:
+    runner, text = CommandRunner(), bytes(range(256)) * 400
+    runner.run(b"MSET", b"a", b"x", b"b", text)
+    tracemalloc.start()
+    try:
+        assert runner.run("LCS a b") == b"$1\r\nx\r\n"
+        assert tracemalloc.get_traced_memory()[1] < 8 * len(text)
+    finally:
+        tracemalloc.stop()
