@@ -53,16 +53,6 @@ WRONG_COUNT: Final = "ERR The `numfields` parameter must match the number of arg
 TWO_EXPIRIES: Final = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
 #: The replies for one field.
 _NO_FIELD, _NO_EXPIRY, _NOT_MET, _CHANGED, _DELETED = -2, -1, 0, 1, 2
-_OPTION_OF: Final = {
-    b"HEXPIRE": b"EX",
-    b"HPEXPIRE": b"PX",
-    b"HEXPIREAT": b"EXAT",
-    b"HPEXPIREAT": b"PXAT",
-    b"HTTL": b"EX",
-    b"HPTTL": b"PX",
-    b"HEXPIRETIME": b"EXAT",
-    b"HPEXPIRETIME": b"PXAT",
-}
 
 CHANGING: Final = Flag.WRITE | Flag.FAST
 COMPLEXITY: Final = "O(N log M) for N given fields of a hash with M expiring fields"
@@ -100,29 +90,45 @@ def field_events(arguments: list[bytes], key: bytes, change: Change) -> tuple[st
     complexity=COMPLEXITY, keys=[UPDATE], categories=["@hash"], event=field_events,
     arguments=[KEY, integer("seconds"), CONDITION, COUNTED_FIELDS],
 )  # fmt: skip
+def hexpire(context: Context, arguments: list[bytes]) -> Reply:
+    return _set_expiries(context, arguments, b"EX")
+
+
 @command(
     "HPEXPIRE", arity=-6, flags=CHANGING, group=Group.HASH, since="7.4.0",
     summary="Sets the expiry time of fields of a hash in milliseconds from now.",
     complexity=COMPLEXITY, keys=[UPDATE], categories=["@hash"], event=field_events,
     arguments=[KEY, integer("milliseconds"), CONDITION, COUNTED_FIELDS],
 )  # fmt: skip
+def hpexpire(context: Context, arguments: list[bytes]) -> Reply:
+    return _set_expiries(context, arguments, b"PX")
+
+
 @command(
     "HEXPIREAT", arity=-6, flags=CHANGING, group=Group.HASH, since="7.4.0",
     summary="Sets the expiry time of fields of a hash as a Unix time in seconds.",
     complexity=COMPLEXITY, keys=[UPDATE], categories=["@hash"], event=field_events,
     arguments=[KEY, Argument("unix-time-seconds", "unix-time"), CONDITION, COUNTED_FIELDS],
 )  # fmt: skip
+def hexpireat(context: Context, arguments: list[bytes]) -> Reply:
+    return _set_expiries(context, arguments, b"EXAT")
+
+
 @command(
     "HPEXPIREAT", arity=-6, flags=CHANGING, group=Group.HASH, since="7.4.0",
     summary="Sets the expiry time of fields of a hash as a Unix time in milliseconds.",
     complexity=COMPLEXITY, keys=[UPDATE], categories=["@hash"], event=field_events,
     arguments=[KEY, Argument("unix-time-milliseconds", "unix-time"), CONDITION, COUNTED_FIELDS],
 )  # fmt: skip
-def hexpire(context: Context, arguments: list[bytes]) -> Reply:
+def hpexpireat(context: Context, arguments: list[bytes]) -> Reply:
+    return _set_expiries(context, arguments, b"PXAT")
+
+
+def _set_expiries(context: Context, arguments: list[bytes], option: bytes) -> Reply:
     """HEXPIRE key time [NX | XX | GT | LT] FIELDS count field [field ...]."""
     key, condition = arguments[1], arguments[3].upper()
     current = context.database.get_collection(key, Hash) or Hash()
-    at_ms = _time(context, arguments, _OPTION_OF[arguments[0].upper()], arguments[2])
+    at_ms = _time(context, arguments, option, arguments[2])
     start = 4 if condition in (b"NX", b"XX", b"GT", b"LT") else 3
     fields = _fields(arguments, start, "ERR Parameter `numFields` should be greater than 0")
     is_past = at_ms <= context.keyspace.state.now_ms
@@ -159,25 +165,41 @@ def _is_met(condition: bytes, old_ms: int, new_ms: int) -> bool:
     summary="Returns the seconds until fields of a hash expire.", complexity=LOOKUPS,
     keys=[READ], categories=["@hash"], arguments=[KEY, COUNTED_FIELDS], tips=VARYING,
 )  # fmt: skip
+def httl(context: Context, arguments: list[bytes]) -> Reply:
+    return _read_expiries(context, arguments, b"EX")
+
+
 @command(
     "HPTTL", arity=-5, flags=FAST_READ, group=Group.HASH, since="7.4.0",
     summary="Returns the milliseconds until fields of a hash expire.", complexity=LOOKUPS,
     keys=[READ], categories=["@hash"], arguments=[KEY, COUNTED_FIELDS], tips=VARYING,
 )  # fmt: skip
+def hpttl(context: Context, arguments: list[bytes]) -> Reply:
+    return _read_expiries(context, arguments, b"PX")
+
+
 @command(
     "HEXPIRETIME", arity=-5, flags=FAST_READ, group=Group.HASH, since="7.4.0",
     summary="Returns the expiry times of fields of a hash as Unix times in seconds.",
     complexity=LOOKUPS, keys=[READ], categories=["@hash"], arguments=[KEY, COUNTED_FIELDS],
 )  # fmt: skip
+def hexpiretime(context: Context, arguments: list[bytes]) -> Reply:
+    return _read_expiries(context, arguments, b"EXAT")
+
+
 @command(
     "HPEXPIRETIME", arity=-5, flags=FAST_READ, group=Group.HASH, since="7.4.0",
     summary="Returns the expiry times of fields of a hash as Unix times in milliseconds.",
     complexity=LOOKUPS, keys=[READ], categories=["@hash"], arguments=[KEY, COUNTED_FIELDS],
 )  # fmt: skip
-def httl(context: Context, arguments: list[bytes]) -> Reply:
+def hpexpiretime(context: Context, arguments: list[bytes]) -> Reply:
+    return _read_expiries(context, arguments, b"PXAT")
+
+
+def _read_expiries(context: Context, arguments: list[bytes], option: bytes) -> Reply:
     """HTTL key FIELDS count field [field ...]: seconds are rounded up."""
     current = read_hash(context, arguments[1]) or Hash()
-    unit_ms, is_relative = EXPIRY_UNITS[_OPTION_OF[arguments[0].upper()]]
+    unit_ms, is_relative = EXPIRY_UNITS[option]
     base_ms = context.now_ms if is_relative else 0
     results = []
     for field in _fields(arguments, 2):

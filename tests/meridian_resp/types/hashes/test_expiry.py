@@ -90,6 +90,24 @@ def test_replies_and_the_lifetimes_afterwards(command: str, reply: Any, lifetime
 
 
 @pytest.mark.parametrize(
+    ("setting", "reading", "time"),
+    [
+        ("HEXPIRE", "HTTL", 5),
+        ("HPEXPIRE", "HPTTL", 5),
+        ("HEXPIREAT", "HEXPIRETIME", 1900000000),
+        ("HPEXPIREAT", "HPEXPIRETIME", 1900000000001),
+    ],
+)
+def test_renamed_commands_keep_their_units(setting: str, reading: str, time: int) -> None:
+    server = SimulatedServer()
+    server.table.rename(setting.encode(), b"put")
+    server.table.rename(reading.encode(), b"look")
+    socket = server.open().connect()
+    replies = server.ask(socket, "HSET h f v", f"put h {time} FIELDS 1 f", "look h FIELDS 1 f")
+    assert parsed(replies) == [1, [1], [time]]
+
+
+@pytest.mark.parametrize(
     ("command", "error"),
     [
         ("HEXPIRE h -1 FIELDS 1 f", "must be >= 0"),
