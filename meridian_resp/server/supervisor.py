@@ -27,22 +27,27 @@ class Supervisor:
     def __init__(self, address: str = "") -> None:
         # A leading @ stands for the NUL byte of abstract socket addresses on Linux.
         self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._is_ready = False
 
     def ready(self, status: str) -> None:
         """Reports that clients are served."""
+        self._is_ready = True
         self._send("READY=1", f"STATUS={status}")
 
     def reloading(self) -> None:
         """Reports the start of a reload; `reloaded` must follow. systemd checks the time."""
-        monotonic_us = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
-        self._send("RELOADING=1", f"MONOTONIC_USEC={monotonic_us}")
+        if self._is_ready:
+            monotonic_us = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
+            self._send("RELOADING=1", f"MONOTONIC_USEC={monotonic_us}")
 
     def reloaded(self) -> None:
-        """Reports the end of the reload."""
-        self._send("READY=1")
+        """Reports the end of the reload, unless the server is starting or stopping."""
+        if self._is_ready:
+            self._send("READY=1")
 
     def stopping(self, status: str) -> None:
         """Reports that the process is about to end."""
+        self._is_ready = False
         self._send("STOPPING=1", f"STATUS={status}")
 
     def status(self, status: str) -> None:

@@ -67,6 +67,22 @@ def test_commands_that_do_not_exist_yet_can_be_disabled(caplog: pytest.LogCaptur
         renamed_table([CommandRename(b"FLUSHAL", b"")])
 
 
+def test_a_reload_reports_no_readiness_during_the_start_or_the_stop(tmp_path: Path) -> None:
+    """logrotate sends SIGHUP at any time, and systemd would start the clients too early."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as service:
+        service.bind(str(tmp_path / "notify"))
+        supervisor = Supervisor(str(tmp_path / "notify"))
+        for report in (supervisor.status, supervisor.ready, supervisor.stopping):
+            report("text")
+            supervisor.reloading()
+            supervisor.reloaded()
+        supervisor.status("end")
+        words = [
+            message.split(b"=")[0] for message in iter(lambda: service.recv(99), b"STATUS=end")
+        ]
+    assert words == [b"STATUS", b"READY", b"RELOADING", b"READY", b"STOPPING"]
+
+
 def test_a_logfile_that_cannot_be_opened(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
