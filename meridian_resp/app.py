@@ -51,7 +51,6 @@ from meridian_resp.server.command_table import renamed_table
 from meridian_resp.server.faults import run_watched
 from meridian_resp.server.http_wiring import reachable_host, serve_http
 from meridian_resp.server.io import Io, Listener, SocketListener, SystemIo, listen_tcp, listen_unix
-from meridian_resp.server.lingering import close_when_sent
 from meridian_resp.server.logs import Log, drop_unwritten_output, set_up_logging
 from meridian_resp.server.node import Node, open_keyspace
 from meridian_resp.server.open_files import raise_open_files_limit
@@ -437,20 +436,16 @@ async def _serve_clients(
         _remove(settings.located(settings.unixsocket))
     node.listeners.remove_all()
     await _drain(node, settings)
+    node.reactor.close_all()
 
 
 async def _drain(node: Node, settings: Settings) -> None:
-    """Sends pending replies, for at most `shutdown-timeout`, and closes all clients."""
+    """Sends pending replies to clients, for at most `shutdown-timeout`."""
     with trio.move_on_after(settings.shutdown_timeout_s) as limit:
-        async with trio.open_nursery() as nursery:
-            node.reactor.close_connection = lambda one: nursery.start_soon(close_when_sent, one)
-            try:
-                await node.reactor.drain()
-            except StorageError as failure:
-                text = "The log could not be synced, so some replies are not sent: %s"
-                logger.error(text, failure)
-            finally:
-                node.reactor.close_all()
+        try:
+            await node.reactor.drain()
+        except StorageError as failure:
+            logger.error("The log could not be synced, so some replies are not sent: %s", failure)
     if limit.cancelled_caught:
         logger.warning("Some clients did not read their replies within shutdown-timeout")
 

@@ -8,10 +8,12 @@ the clock. Connections have the small `Connection` protocol of `session.py`, whi
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import resource
 import select
 import socket
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -35,6 +37,9 @@ EVENTS_MAX: Final = 32
 WRITING_EVENTS_MAX: Final = 20
 #: Maximum of TCP_KEEPIDLE on Linux.
 _KEEPALIVE_MAX_S: Final = 32767
+#: From linux/sockios.h. Unlike SIOCOUTQ, it does not count bytes that a dead client has left
+#: unacknowledged.
+_SIOCOUTQNSD: Final = 0x894B
 
 
 class Listener(Protocol):
@@ -69,6 +74,9 @@ class Io(Protocol):
 
     def unregister(self, number: int) -> None:
         """Stops reporting events of a socket."""
+
+    def unsent_bytes(self, number: int) -> int:
+        """Returns how much output of a socket the kernel has yet to send."""
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         """Returns (descriptor, events) of up to `most` ready sockets, without waiting."""
@@ -111,6 +119,12 @@ class SystemIo:
             self._epoll.unregister(number)
         except (OSError, ValueError):
             return
+
+    def unsent_bytes(self, number: int) -> int:
+        try:
+            return int.from_bytes(fcntl.ioctl(number, _SIOCOUTQNSD, bytes(4)), sys.byteorder)
+        except OSError:
+            return 0  # a Unix socket, whose output is already with the client
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         events = self._epoll.poll(0, most)

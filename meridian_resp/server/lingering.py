@@ -1,33 +1,62 @@
 """Closes the connections of a stopping server without losing replies.
 
 A closed socket answers unread or further input with a reset, which discards its unsent output. A
-client with a pipeline would lose the replies to commands that were executed.
+client with a pipeline would lose the replies to commands that were executed. So a connection stays
+open until the kernel has sent its output, and its input is discarded meanwhile.
 """
 
 from __future__ import annotations
 
-import fcntl
-from contextlib import closing, suppress
 from typing import Final
 
-import trio
-
+from meridian_resp.server.io import Io
 from meridian_resp.session.session import Connection
 
-#: From linux/sockios.h. Unlike SIOCOUTQ, it does not count bytes that a dead client has left
-#: unacknowledged.
-_SIOCOUTQNSD: Final = 0x894B
-_POLL_S: Final = 0.01
+#: A client that neither reads nor sends for this long is closed. If it stays silent, the kernel
+#: still sends the rest, even after the process has ended.
+_STALL_S: Final = 1.0
 _READ_BYTES: Final = 1 << 16
+_READS_PER_TICK: Final = 16
 
 
-async def close_when_sent(connection: Connection) -> None:
-    """Discards input until the kernel has sent all output. Also closes if it is cancelled."""
-    # The request fails for a Unix socket, whose output is already with the client.
-    with closing(connection), suppress(OSError):
-        while any(fcntl.ioctl(connection.fileno(), _SIOCOUTQNSD, bytes(4))):
-            with trio.move_on_after(_POLL_S):
-                await trio.lowlevel.wait_readable(connection.fileno())
-            with suppress(BlockingIOError):
-                if not connection.recv(_READ_BYTES):
-                    return  # no more input, so no reset
+class Lingering:
+    """The connections of ended sessions that are not closed yet."""
+
+    def __init__(self, io: Io) -> None:
+        self._io = io
+        #: For each connection, its unsent bytes and the time at which its client was last active.
+        self.connections: dict[Connection, tuple[int, float]] = {}
+
+    def add(self, connection: Connection) -> None:
+        self.connections[connection] = 0, self._io.monotonic()
+
+    def close_finished(self) -> None:
+        """Closes the connections whose output is sent, or whose client has stalled or left."""
+        now_s = self._io.monotonic()
+        for connection, (before, active_s) in list(self.connections.items()):
+            unsent = self._io.unsent_bytes(connection.fileno())
+            try:
+                if unsent and (_discard_input(connection) or unsent != before):
+                    active_s = now_s
+            except (EOFError, OSError):
+                unsent = 0
+            if unsent and now_s - active_s < _STALL_S:
+                self.connections[connection] = unsent, active_s
+            else:
+                del self.connections[connection]
+                connection.close()
+
+    def close_all(self) -> None:
+        while self.connections:
+            self.connections.popitem()[0].close()
+
+
+def _discard_input(connection: Connection) -> bool:
+    """Returns whether there was input. Raises EOFError at its end, and OSError."""
+    for reads in range(_READS_PER_TICK):
+        try:
+            if not connection.recv(_READ_BYTES):
+                raise EOFError
+        except BlockingIOError:
+            return reads > 0
+    return True

@@ -18,7 +18,6 @@ from __future__ import annotations
 import gc
 import logging
 from collections import deque
-from operator import methodcaller
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -33,11 +32,12 @@ from meridian_resp.server.io import (
     WRITING_EVENTS_MAX,
     Io,
 )
-from meridian_resp.session.session import SMALL_READ_BYTES, Connection, Session
+from meridian_resp.server.lingering import Lingering
+from meridian_resp.session.session import SMALL_READ_BYTES, Session
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from meridian_resp.config.settings import Settings
     from meridian_resp.server.beats import Beats
@@ -115,12 +115,12 @@ class Reactor:
         self.received: deque[tuple[Session, bytes]] = deque()
         #: Maximum number of ready sockets in the next tick.
         self._events_max = EVENTS_MAX
+        self._is_draining = False
+        self._lingering = Lingering(io)
         #: Set with `appendfsync always`: all replies wait for an fsync.
         self.waits_for_sync = False
         #: `Keyspace.commit`, or a function that calls it while there are Redis replicas.
         self.commit_keyspace = self._keyspace.commit
-        #: Closes the connection of a session that has ended. A stopping server defers that.
-        self.close_connection: Callable[[Connection], None] = methodcaller("close")
         #: Set when a tick is undone, to the reason.
         self.failure = ""
 
@@ -449,7 +449,10 @@ class Reactor:
             logger.debug("Client %s closed: %s", session.address, session.close_reason)
             self._io.unregister(session.fd)
             self._sessions.remove(session)
-            self.close_connection(session.connection)
+            if self._is_draining:
+                self._lingering.add(session.connection)
+            else:
+                session.connection.close()
 
     async def drain(self) -> None:
         """Stops executing commands; returns when all clients have received their replies and are
@@ -458,6 +461,7 @@ class Reactor:
         Must be called after `run` was cancelled. If this is cancelled, `close_all` closes the
         rest. Raises StorageError if replies wait for an fsync that fails.
         """
+        self._is_draining = True
         if self._cluster is not None:
             self._cluster.forwarding.stop()
         self.begin_tick()
@@ -466,8 +470,9 @@ class Reactor:
         if self._output.has_unsynced:
             await self._engine.sync()
             self.on_synced()
-        by_number = self._sessions.by_number
-        while by_number:
+        by_number, lingering = self._sessions.by_number, self._lingering
+        lingering.close_finished()
+        while by_number or lingering.connections:
             with trio.move_on_after(_DRAIN_TICK_S):
                 await self._io.wait()
             self.begin_tick()
@@ -489,6 +494,7 @@ class Reactor:
                 self._turns.take(*self.received.popleft())
             replicas = self._close_unless_lagging(replicas)
             self.end_tick()
+            lingering.close_finished()
 
     def _close_unless_lagging(self, sessions: Iterable[Session]) -> list[Session]:
         """Returns the Redis replicas that have yet to acknowledge writes, and closes the others.
@@ -512,3 +518,4 @@ class Reactor:
             self._output.send_waiting(session)
             self._output.close_later(session, "server is stopping")
         self._close_now()
+        self._lingering.close_all()

@@ -37,6 +37,8 @@ class MemoryConnection:
         self.inbound = bytearray()
         self.waiting = bytearray()
         self.outbound = bytearray()
+        #: The part of `outbound` that has reached the client. The kernel has yet to send the rest.
+        self.window_bytes = buffer_bytes
         self.is_ended = False
         self.is_reset = False
         self.is_closed = False
@@ -227,6 +229,11 @@ class MemoryIo:
 
     def unregister(self, number: int) -> None:
         self._interests.pop(number, None)
+
+    def unsent_bytes(self, number: int) -> int:
+        connection = self._sockets[number]
+        assert isinstance(connection, MemoryConnection)
+        return max(0, len(connection.outbound) - connection.window_bytes)
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         """See `Io.poll`; sockets are reported round-robin."""

@@ -288,6 +288,17 @@ def test_input_during_a_stop_does_not_cost_a_client_its_replies(tmp_path: Path) 
     assert len(received) == len(rest)
 
 
+def test_a_stalled_client_gets_the_output_in_the_kernel_after_the_stop(tmp_path: Path) -> None:
+    value = b"v" * 200_000
+    with running(tmp_path) as server, server.connect() as slow:
+        slow.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 14)
+        slow.send(request("ECHO", value))
+        assert slow.read(1) == b"$"
+        assert server.stop() == 0
+        assert slow.read(1 << 30) == b"200000\r\n%b\r\n" % value
+    assert "within shutdown-timeout" not in "".join(server.log)
+
+
 def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
     tmp_path: Path,
 ) -> None:

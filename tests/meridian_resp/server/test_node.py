@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import errno
 import threading
+from collections.abc import Callable
 
+import pytest
 import trio
 import trio.testing
 
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.config.errors import ValueRefusedError
 from tests.harness.failing_files import FailWhile
+from tests.harness.memory_io import MemoryIo
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
 
 PONG = b"+PONG\r\n"
@@ -197,14 +200,50 @@ async def test_draining(autojump_clock: object) -> None:
     assert not server.node.turns.run_queue
 
 
+@pytest.mark.parametrize(
+    ("behaviour", "closed_s"),
+    [("reads", 2.5), ("sends", 4), ("stalls", 1), ("ends", 0.5), ("resets", 0.5)],
+)
+async def test_draining_waits_for_the_kernel_while_a_client_is_active(
+    behaviour: str, closed_s: float, autojump_clock: object
+) -> None:
+    """The client acts twice per second, for 3 s."""
+    server = SimulatedServer(io=MemoryIo(trio.current_time)).open()
+    client, idle = server.connect(), server.connect()
+    client.connection.window_bytes = 10
+    client.send(request("ECHO", b"v" * 500))
+    server.step()
+    actions: dict[str, Callable[[], object]] = {
+        "reads": lambda: client.take(100),
+        "sends": lambda: client.send(request("PING")),
+        "stalls": lambda: None,
+        "ends": client.end,
+        "resets": client.reset,
+    }
+
+    async def act() -> None:
+        for _ in range(6):
+            await trio.sleep(0.5)
+            assert idle.is_closed
+            actions[behaviour]()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(act)
+        await server.reactor.drain()
+        assert client.is_closed
+        assert trio.current_time() == pytest.approx(closed_s, abs=0.25)
+
+
 async def test_draining_ends_with_clients_that_vanish(autojump_clock: object) -> None:
     server = SimulatedServer().open()
     gone, stuck = server.connect(buffer_bytes=10), server.connect(buffer_bytes=10)
-    for client in (gone, stuck):
+    lingering = server.connect()
+    lingering.connection.window_bytes = 10
+    for client in (gone, stuck, lingering):
         client.send(request("ECHO", b"v" * 1000))
         while client.connection.waiting:
             server.step()
-    with trio.move_on_after(5) as limit:
+    with trio.move_on_after(0.5) as limit:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.reactor.drain)
             await trio.testing.wait_all_tasks_blocked()
@@ -215,3 +254,4 @@ async def test_draining_ends_with_clients_that_vanish(autojump_clock: object) ->
     assert limit.cancelled_caught
     server.reactor.close_all()
     assert stuck.is_closed
+    assert lingering.is_closed
