@@ -9,6 +9,7 @@ file for the data of this server.
 from __future__ import annotations
 
 import logging
+import math
 import os
 from typing import TYPE_CHECKING
 
@@ -27,8 +28,6 @@ SAVE_RUNS = "ERR Background save already in progress"
 _REDIS_SUFFIXES = (".rdb", ".aof")
 _REDIS_LOG_DIRECTORY = "appendonlydir"
 SHUTDOWN_WORDS = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
-#: A successful SHUTDOWN has no reply. The connection is closed.
-NO_REPLY = b""
 
 
 def redis_files(directory: str) -> list[str]:
@@ -135,10 +134,11 @@ def lastsave(context: Context, arguments: list[bytes]) -> Reply:
         Argument("abort", "pure-token", token="ABORT", since="7.0.0", optional=True),
     ],
 )  # fmt: skip
-def shutdown(context: Context, arguments: list[bytes]) -> Reply:
+def shutdown(context: Context, arguments: list[bytes]) -> Outcome:
     """SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] | ABORT; the log is fsynced in any case.
 
-    The shutdown begins at once, so NOW changes nothing and ABORT is always too late.
+    The shutdown begins at once, so NOW changes nothing and ABORT is always too late. There is no
+    reply, and the client's later commands do not run: it waits until its connection is closed.
     """
     words = {argument.upper() for argument in arguments[1:]}
     if not words <= SHUTDOWN_WORDS or {b"NOSAVE", b"SAVE"} <= words:
@@ -152,4 +152,4 @@ def shutdown(context: Context, arguments: list[bytes]) -> Reply:
             raise CommandError(context.server.scripts.busy_error)
         context.server.scripts.abandon()
     context.server.shutdown()
-    return NO_REPLY
+    return Later(lambda: context.server.sleep(math.inf), is_wait=True)

@@ -137,10 +137,16 @@ def test_only_a_successful_config_set_shortens_the_slow_log() -> None:
 
 async def test_shutdown_is_reported_to_the_caller(autojump_clock: object) -> None:
     async with serving() as server:
-        client = LiveClient(server.io.connect())
         for command in ("SHUTDOWN", "SHUTDOWN SAVE"):
-            assert await client.ask(command) == b""
+            assert await LiveClient(server.io.connect()).ask(command) == b""
             await server.node.stop_wanted.wait()
+
+
+async def test_no_command_runs_after_shutdown(autojump_clock: object) -> None:
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        assert await client.ask("SET a 1", "SHUTDOWN", "FLUSHALL") == b"+OK\r\n"
+        assert await other.ask("EXISTS a") == b":1\r\n"
 
 
 async def test_long_work_is_done_beside_the_reactor() -> None:

@@ -64,7 +64,7 @@ def test_lastsave() -> None:
 def test_shutdown_does_not_answer() -> None:
     runner = ServerRunner()
     for words in ("", " nosave", " SAVE", " save now force", " now"):
-        assert runner.run("shutdown" + words) == b""
+        assert runner.later("shutdown" + words).is_wait
     assert runner.fake.shutdowns == 5
 
 
