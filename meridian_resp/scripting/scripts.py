@@ -113,6 +113,8 @@ class Run:
     started_s: float
     #: Time at which other clients are served next.
     serve_at_s: float
+    #: It is a command of EXEC.
+    is_queued: bool
     #: The script has called a write command.
     has_written: bool = False
     #: Other clients have been served while it runs.
@@ -346,13 +348,14 @@ class Scripts:
             is_read_only = self._check_flags(script.flags, is_read_only=is_read_only)
         context = self._context
         # In a transaction, a load stalls all clients. EXEC has loaded what it could predict.
-        whole = () if context.server.is_in_transaction else self.whole_kinds_of(script)
+        is_queued = context.server.is_in_transaction
+        whole = () if is_queued else self.whole_kinds_of(script)
         for key in command[3 : 3 + key_count]:
             context.database.prepare(key, Need.UNKNOWN, whole, is_written=not is_read_only)
         threshold_ms = self._settings.busy_reply_threshold_ms
         now_s = self._monotonic()
         busy_at_s = now_s + threshold_ms / 1000 if threshold_ms else math.inf
-        run = Run(script, command, key_count, is_read_only, now_s, busy_at_s)
+        run = Run(script, command, key_count, is_read_only, now_s, busy_at_s, is_queued)
         protocol = self._context.session.protocol
         self._caller.begin(run)
         self.running = run
@@ -441,7 +444,7 @@ class Scripts:
 
     def abandon(self) -> None:
         if self.running is not None:
-            if self.running.has_written:
+            if self.running.has_written or self.running.is_queued:
                 self._context.keyspace.abandon_tick(
                     writes_refused("a script was ended because the server is stopping")
                 )

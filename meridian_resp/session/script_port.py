@@ -54,7 +54,7 @@ class ScriptPort(Protocol):
         """Lets scripts call every command (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def abandon(self) -> None:
-        """Ends the running script and undoes its writes, because the server is stopping."""
+        """Ends the running script and undoes it with its transaction: the server is stopping."""
 
 
 class FunctionPort(Protocol):

@@ -493,6 +493,15 @@ def test_shutdown_undoes_what_a_running_script_has_written() -> None:
     assert server.ask(server.author, "GET a") == b"$6\r\nbefore\r\n"
 
 
+def test_shutdown_undoes_the_transaction_of_a_running_script() -> None:
+    server = BusyServer()
+    server.busy_io.actions.append(lambda: server.other.send(line("SHUTDOWN NOSAVE")))
+    script = request("EVAL", "for i = 1, 1e6 do end redis.call('set', 'b', 1)", "0")
+    replies = server.ask(server.author, "MULTI", "SET a 1", script, "SET c 1", "EXEC")
+    assert replies.endswith(b"Reads still work.\r\n")
+    assert server.ask(server.connect(), "EXISTS a b c") == b":0\r\n"
+
+
 def test_an_endless_function_is_shown_and_killed() -> None:
     server = BusyServer()
     code = "#!lua name=a\nredis.register_function('f', function(keys) while keys[1] do end end)"
