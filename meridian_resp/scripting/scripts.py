@@ -181,6 +181,8 @@ class Scripts:
         self._named: tuple[dict[bytes, Script], dict[bytes, Script]] = ({}, {})
         self._interpreter: Interpreter | None = None
         self.running: Run | None = None
+        #: A script was abandoned. Later ones must not delay the stop either.
+        self._is_stopping = False
         #: When the code of a library must have ended; None unless one is being loaded.
         self._load_until_s: float | None = None
         self.call = caller.call
@@ -414,7 +416,9 @@ class Scripts:
             return None  # the hook also fires while a script is being compiled
         if run.has_written and (refusal := self._context.keyspace.limit_transaction()):
             return refusal.encode()
-        if self._monotonic() < run.serve_at_s:
+        if self._is_stopping:
+            self.abandon()
+        if self._is_stopping or self._monotonic() < run.serve_at_s:
             return run.end
         if not run.is_busy:
             run.is_busy = True
@@ -448,7 +452,7 @@ class Scripts:
                 self._context.keyspace.abandon_tick(
                     writes_refused("a script was ended because the server is stopping")
                 )
-            self.running.end = STOPPED
+            self.running.end, self._is_stopping = STOPPED, True
 
 
 def may_get_oom(flags: ScriptFlag | None) -> bool:

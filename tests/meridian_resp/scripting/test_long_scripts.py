@@ -502,6 +502,14 @@ def test_shutdown_undoes_the_transaction_of_a_running_script() -> None:
     assert server.ask(server.connect(), "EXISTS a b c") == b":0\r\n"
 
 
+def test_shutdown_also_ends_the_long_scripts_that_follow() -> None:
+    server = BusyServer()
+    server.busy_io.actions.append(lambda: server.other.send(line("SHUTDOWN NOSAVE")))
+    script = request("EVAL", "redis.call('set', 'a', 1) for i = 1, 1e6 do end", "0")
+    assert server.ask(server.author, script, script).count(b"the server is stopping") == 2
+    assert server.ask(server.connect(), "EXISTS a") == b":0\r\n"
+
+
 def test_an_endless_function_is_shown_and_killed() -> None:
     server = BusyServer()
     code = "#!lua name=a\nredis.register_function('f', function(keys) while keys[1] do end end)"
