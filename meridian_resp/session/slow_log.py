@@ -110,10 +110,21 @@ _SECRET_PARAMETERS: Final = frozenset(
     {b"requirepass", b"masterauth", b"primaryauth", b"masteruser", b"user", b"cluster-secret"}
     | {b"tls-key-file-pass", b"tls-client-key-file-pass"}
 )
+#: Commands that have another command among their arguments, with the index of its name.
+_INNER_COMMANDS: Final[dict[tuple[bytes, ...], int]] = {
+    (b"COMMAND", b"GETKEYS"): 2, (b"COMMAND", b"GETKEYSANDFLAGS"): 2, (b"ACL", b"DRYRUN"): 3,
+}  # fmt: skip
 
 
 def redacted(arguments: list[bytes]) -> list[bytes]:
     """Returns the arguments without user names and passwords; the same list if there are none."""
+    at = _INNER_COMMANDS.get(tuple([word[:16].upper() for word in arguments[:2]]), 0)
+    if 0 < at < len(arguments):
+        return arguments[:at] + _without_secrets(arguments[at:])
+    return _without_secrets(arguments)
+
+
+def _without_secrets(arguments: list[bytes]) -> list[bytes]:
     word = arguments[0].upper() if len(arguments[0]) <= len(b"CONSISTENCY") else b""
     if word == b"CONSISTENCY" and len(arguments) > 3:  # dispatch has removed a valid prefix
         return arguments[:3] + [REDACTED] * (len(arguments) - 3)
@@ -135,7 +146,7 @@ def redacted(arguments: list[bytes]) -> list[bytes]:
 def _without_credentials(arguments: list[bytes]) -> list[bytes]:
     """Removes the arguments of AUTH from HELLO."""
     shown = list(arguments)
-    at = 2
+    at = 1  # the error NOAUTH suggests HELLO AUTH without a version
     while at < len(shown):
         word = shown[at].upper()
         if word == b"AUTH":
