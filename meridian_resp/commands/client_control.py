@@ -16,6 +16,7 @@ from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, Verbatim, integ
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices, run_to_end
 from meridian_resp.session.registry import Argument, Flag, Group
+from meridian_resp.session.replies import LastingReply
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable
@@ -252,7 +253,7 @@ def client_pause(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError("ERR timeout is negative")
     until_ms = min(context.now_ms + timeout_ms, INT64_MAX)
     context.server.pause(until_ms, writes_only=writes_only)
-    return OK
+    return LastingReply(OK)
 
 
 @command(
@@ -263,7 +264,7 @@ def client_pause(context: Context, arguments: list[bytes]) -> Reply:
 def client_unpause(context: Context, arguments: list[bytes]) -> Reply:
     """CLIENT UNPAUSE."""
     context.server.unpause()
-    return OK
+    return LastingReply(OK)
 
 
 @command(

@@ -135,6 +135,14 @@ def test_only_a_successful_config_set_shortens_the_slow_log() -> None:
     assert server.ask(client, "CONFIG SET slowlog-max-len 2", "SLOWLOG LEN") == b"+OK\r\n:2\r\n"
 
 
+@pytest.mark.parametrize("command", ["CLIENT PAUSE 1000 WRITE", "CLIENT UNPAUSE"])
+def test_a_pause_is_not_reported_as_undone_with_its_tick(command: str) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.node.keyspace.abandon_tick("ERR undone")
+    assert server.ask(client, "SET a 1", command) == b"-ERR undone\r\n+OK\r\n"
+
+
 async def test_shutdown_is_reported_to_the_caller(autojump_clock: object) -> None:
     async with serving() as server:
         for command in ("SHUTDOWN", "SHUTDOWN SAVE"):
