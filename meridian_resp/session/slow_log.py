@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.session.outcomes import CREDENTIALS, migrate_options
 
 #: Maximum number of arguments. The last one tells how many were omitted.
@@ -110,6 +111,7 @@ _SECRET_PARAMETERS: Final = frozenset(
     {b"requirepass", b"masterauth", b"primaryauth", b"masteruser", b"user", b"cluster-secret"}
     | {b"tls-key-file-pass", b"tls-client-key-file-pass"}
 )
+_MIGRATE_OPTIONS: Final = frozenset({b"COPY", b"REPLACE", b"KEYS", *CREDENTIALS})
 #: Commands that have another command among their arguments, with the index of its name.
 _INNER_COMMANDS: Final[dict[tuple[bytes, ...], int]] = {
     (b"COMMAND", b"GETKEYS"): 2, (b"COMMAND", b"GETKEYSANDFLAGS"): 2, (b"ACL", b"DRYRUN"): 3,
@@ -126,21 +128,34 @@ def redacted(arguments: list[bytes]) -> list[bytes]:
 
 def _without_secrets(arguments: list[bytes]) -> list[bytes]:
     word = arguments[0].upper() if len(arguments[0]) <= len(b"CONSISTENCY") else b""
-    if word == b"CONSISTENCY" and len(arguments) > 3:  # dispatch has removed a valid prefix
-        return arguments[:3] + [REDACTED] * (len(arguments) - 3)
+    if word == b"CONSISTENCY" and len(arguments) > 2:  # dispatch has removed a valid prefix
+        return _only_first(2 if arguments[1].upper() == b"AUTH" else 3, arguments)
     if word == b"MIGRATE":
-        options = migrate_options(arguments)
-        secret = {at + n for name, at in options for n in range(CREDENTIALS.get(name, 0))}
-        return [REDACTED if at in secret else one for at, one in enumerate(arguments)]
+        return _without_target_credentials(arguments)
     if word == b"AUTH":
-        return [arguments[0]] + [REDACTED] * (len(arguments) - 1)
+        return _only_first(1, arguments)
     if word == b"HELLO":
         return _without_credentials(arguments)
     if word == b"CONFIG" and len(arguments) > 3 and arguments[1].upper() == b"SET":
         return _without_secret_values(arguments)
     if word == b"ACL" and len(arguments) > 2 and arguments[1].upper() == b"SETUSER":
-        return arguments[:2] + [REDACTED] * (len(arguments) - 2)
+        return _only_first(2, arguments)
     return arguments
+
+
+def _only_first(count: int, arguments: list[bytes]) -> list[bytes]:
+    return arguments[:count] + [REDACTED] * (len(arguments) - count)
+
+
+def _without_target_credentials(arguments: list[bytes]) -> list[bytes]:
+    """Removes the values of AUTH and AUTH2 from MIGRATE; if it is malformed, all that follows."""
+    options = list(migrate_options(arguments))
+    has_numbers = all(parse_int64(number) is not None for number in arguments[4:6])
+    if has_numbers and all(name in _MIGRATE_OPTIONS for name, _ in options):
+        secret = {at + n for name, at in options for n in range(CREDENTIALS.get(name, 0))}
+        return [REDACTED if at in secret else one for at, one in enumerate(arguments)]
+    starts = (at for at, word in enumerate(arguments, 1) if word.upper() in CREDENTIALS)
+    return _only_first(next(starts, len(arguments)), arguments)
 
 
 def _without_credentials(arguments: list[bytes]) -> list[bytes]:
