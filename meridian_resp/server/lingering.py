@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from meridian_resp.server.io import Io
+from meridian_resp.server.io import READABLE, Io
 from meridian_resp.session.session import Connection
 
 #: A client that neither reads nor sends for this long is closed. If it stays silent, the kernel
 #: still sends the rest, even after the process has ended.
 _STALL_S: Final = 1.0
-_READ_BYTES: Final = 1 << 16
-_READS_PER_TICK: Final = 16
+_READ_BYTES: Final = 1 << 20
 
 
 class Lingering:
@@ -28,6 +27,7 @@ class Lingering:
         self.connections: dict[Connection, tuple[int, float]] = {}
 
     def add(self, connection: Connection) -> None:
+        self._io.register(connection.fileno(), READABLE)  # input causes a tick
         self.connections[connection] = 0, self._io.monotonic()
 
     def close_finished(self) -> None:
@@ -43,20 +43,23 @@ class Lingering:
             if unsent and now_s - active_s < _STALL_S:
                 self.connections[connection] = unsent, active_s
             else:
-                del self.connections[connection]
-                connection.close()
+                self._close(connection)
 
     def close_all(self) -> None:
-        while self.connections:
-            self.connections.popitem()[0].close()
+        for connection in list(self.connections):
+            self._close(connection)
+
+    def _close(self, connection: Connection) -> None:
+        del self.connections[connection]
+        self._io.unregister(connection.fileno())
+        connection.close()
 
 
 def _discard_input(connection: Connection) -> bool:
     """Returns whether there was input. Raises EOFError at its end, and OSError."""
-    for reads in range(_READS_PER_TICK):
-        try:
-            if not connection.recv(_READ_BYTES):
-                raise EOFError
-        except BlockingIOError:
-            return reads > 0
+    try:
+        if not connection.recv(_READ_BYTES):
+            raise EOFError
+    except BlockingIOError:
+        return False
     return True

@@ -248,6 +248,22 @@ async def test_draining_waits_for_the_kernel_while_a_client_is_active(
         assert trio.current_time() == pytest.approx(closed_s, abs=0.25)
 
 
+async def test_draining_discards_a_long_pipeline_as_fast_as_it_arrives(
+    autojump_clock: object,
+) -> None:
+    """The client reads only after it has sent all, which must not use up `shutdown-timeout`."""
+    server = SimulatedServer(io=MemoryIo(trio.current_time)).open()
+    client = server.connect()
+    client.connection.window_bytes = 10
+    client.send(request("ECHO", b"v" * 500))
+    server.step()
+    client.send(request("SET", "a", b"v" * 100_000) * 100)
+    with trio.move_on_after(0.05):
+        await server.reactor.drain()
+    assert not client.is_closed
+    assert len(client.connection.waiting) == 0
+
+
 async def test_draining_ends_with_clients_that_vanish(autojump_clock: object) -> None:
     server = SimulatedServer().open()
     gone, stuck = server.connect(buffer_bytes=10), server.connect(buffer_bytes=10)
