@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import codecs
 import enum
+import fnmatch
 import glob
 import os
 import re
 import tomllib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import attrs
@@ -119,23 +120,32 @@ def _included_files(pattern: str, directories: list[str], place: str) -> list[Pa
     Redis changes its working directory at `dir`, so a relative path is looked up there first.
     """
     for directory in (*directories, ""):
-        if magic := re.search(r"[*?[]", pattern):
-            _require_listing(Path(directory, os.path.dirname(pattern[: magic.start()])), place)
-        if names := glob.glob(os.path.join(glob.escape(directory), pattern)):
-            return [Path(name) for name in sorted(names)]
+        try:
+            paths = _matching_paths(Path(directory), Path(pattern).parts)
+        except OSError as error:
+            raise StartError(
+                (f"{place}: cannot read {error.filename}: {error.strerror}",)
+            ) from None
+        if paths:
+            return sorted(paths, key=str)
     if not glob.has_magic(pattern):
         raise StartError((f"{place}: cannot read the included file {pattern}",))
     return []
 
 
-def _require_listing(directory: Path, place: str) -> None:
-    """Raises StartError where `glob` would hide an error, and with it the included files."""
+def _matching_paths(path: Path, parts: Sequence[str]) -> list[Path]:
+    """Like `glob`, but raises OSError for an unreadable directory instead of skipping it."""
     try:
-        os.scandir(directory).close()
+        if not parts:
+            path.lstat()
+            return [path]
+        names = [parts[0]]
+        if glob.has_magic(parts[0]):
+            listed = [name for name in os.listdir(path) if name[0] != "." or parts[0][0] == "."]
+            names = fnmatch.filter(listed, parts[0])
     except (FileNotFoundError, NotADirectoryError):
-        pass
-    except OSError as error:
-        raise StartError((f"{place}: cannot list {directory}: {error.strerror}",)) from None
+        return []
+    return [found for name in names for found in _matching_paths(path / name, parts[1:])]
 
 
 def parse_redis_conf(text: str, where: str) -> list[Assignment]:

@@ -412,6 +412,18 @@ def test_toml_can_give_the_mode_of_the_socket_in_its_own_octal(
 def test_a_pattern_in_an_unreadable_directory_stops_the_start(tmp_path: Path) -> None:
     """Its files may have a password. Unlike a mode, a loop of links stops root too."""
     (tmp_path / "conf.d").symlink_to("conf.d")
-    with pytest.raises(StartError, match=r"cannot list .*conf\.d"):
+    with pytest.raises(StartError, match=r"cannot read .*conf\.d"):
         load(["--include", f"{tmp_path}/conf.d/*.conf"])
     load(["--include", f"{tmp_path}/missing/*.conf"])
+
+
+@pytest.mark.parametrize("pattern", ["*/*.conf", "*/access.conf"])
+def test_an_unreadable_directory_that_a_pattern_matches_stops_the_start(
+    pattern: str, tmp_path: Path
+) -> None:
+    (tmp_path / "a.txt").touch()
+    (tmp_path / ".hidden").symlink_to(".hidden")
+    load(["--include", f"{tmp_path}/{pattern}"])
+    (tmp_path / "loop").symlink_to("loop")
+    with pytest.raises(StartError, match=r"cannot read .*loop"):
+        load(["--include", f"{tmp_path}/{pattern}"])
