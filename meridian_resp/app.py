@@ -341,9 +341,7 @@ def _look_for_lost_data(directory: str) -> None:
 def _look_for_replicas(engine: Engine, directory: str) -> None:
     """Raises OSError if the directory has replicated keys, which a single node cannot serve."""
     groups = engine.groups
-    if any(
-        log.counts.keys or log.waiting or groups.may_have_keys(log) for log in groups.logs.values()
-    ):
+    if any(log.waiting or groups.may_have_keys(log) for log in groups.logs.values()):
         raise OSError(
             f"{os.path.abspath(directory)} contains partitions of a cluster, whose keys a single"
             " node would not show. Start with cluster-enabled yes, or choose another directory"
