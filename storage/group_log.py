@@ -143,7 +143,7 @@ class GroupLog:
 
     @property
     def expects_keys(self) -> bool:
-        """False if the counts are 0, also after the waiting entries, and are no estimates."""
+        """False if the counts are not estimates, and are 0 now and after the waiting entries."""
         return self.counts.keys > 0 or self.is_estimate or self.last_counts().keys > 0
 
     @property

@@ -2,7 +2,8 @@
 
 A closed socket answers unread or further input with a reset, which discards its unsent output. A
 client with a pipeline would lose the replies to commands that were executed. So a connection stays
-open until the kernel has sent its output, and its input is discarded meanwhile.
+open until the kernel has sent its output, and its input is discarded meanwhile. Output that was
+sent but lost in the network can still be lost in a reset.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class ScriptPort(Protocol):
         """Lets scripts call every command (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def abandon(self) -> None:
-        """Ends the running script and undoes it with its transaction: the server is stopping."""
+        """Ends the running script for a stop. Undoes its writes and those of its transaction."""
 
 
 class FunctionPort(Protocol):

@@ -4,7 +4,7 @@ local char, byte = string.char, string.byte
 local floor, frexp, ldexp, huge = math.floor, math.frexp, math.ldexp, math.huge
 local tostring = tostring
 
--- Without a sign. That of 0 / 0 depends on the processor.
+-- A NaN without a sign. The sign of 0 / 0 depends on the processor.
 local NAN = tonumber('nan')
 
 -- The sign bit, the exponent with its bias and the integer mantissa of a number.

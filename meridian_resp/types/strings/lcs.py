@@ -156,7 +156,7 @@ def _range_reply(item: CommonRange, with_length: bool) -> bytes:
 
 
 def _find_places(first: bytes, second: bytes) -> Generator[None, None, dict[int, int]]:
-    """Returns a bit for each column that has a byte, at least for the bytes of both strings."""
+    """Maps at least the bytes common to both strings to bit masks of their places in `second`."""
     places: dict[int, int] = {}
     for byte in set(first if len(first) < len(second) else second):
         bits = second.translate(bytes(0x31 if value == byte else 0x30 for value in range(256)))
