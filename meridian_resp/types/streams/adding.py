@@ -17,7 +17,14 @@ from meridian_resp.keyspace.slices import is_long, slice_length
 from meridian_resp.protocol.replies import OK, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
-from meridian_resp.types.streams.ids import ID_MAX, PART_MAX, id_argument, id_of, id_reply
+from meridian_resp.types.streams.ids import (
+    ID_MAX,
+    PART_MAX,
+    distinct_id_arguments,
+    id_argument,
+    id_of,
+    id_reply,
+)
 from meridian_resp.types.streams.value import (
     Edit,
     Stream,
@@ -390,7 +397,7 @@ def xdel(context: Context, arguments: list[bytes]) -> Reply:
     stream = context.database.open_collection(arguments[1], Stream)
     if stream is None:
         return ZERO
-    found = [one for one in {*map(id_argument, arguments[2:])} if stream.entries.get(one)]
+    found = [one for one in distinct_id_arguments(arguments[2:]) if stream.entries.get(one)]
     if found:
         stream.prepare_removal(0, 1)  # so that the bounds of a part follow its first entry
         deleted_id = max(stream.deleted_id, *found)

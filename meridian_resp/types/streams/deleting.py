@@ -51,7 +51,8 @@ class _Deletion:
 
     stream: Stream
     mode: bytes
-    deleted: set[int] = attrs.Factory(set)
+    #: The removals of entries, with their ids.
+    deleted: dict[ChangedElement, int] = attrs.Factory(dict)
     #: The removals of pending entries.
     acknowledged: dict[ChangedElement, None] = attrs.Factory(dict)
 
@@ -71,16 +72,17 @@ class _Deletion:
             group.last_id < entry_id or self._is_pending(group, entry_id) for group in groups
         ):
             return _STILL_NEEDED
-        if entry_id in self.deleted or not self.stream.entries.get(entry_id):
+        removal = entry_removal(entry_id)
+        if removal in self.deleted or not self.stream.entries.get(entry_id):
             return _NOT_FOUND
-        self.deleted.add(entry_id)
+        self.deleted[removal] = entry_id
         return _DELETED
 
     def record(self, context: Context, key: bytes) -> None:
-        stream, records = self.stream, [*self.acknowledged, *map(entry_removal, self.deleted)]
+        stream, records = self.stream, [*self.acknowledged, *self.deleted]
         if self.deleted:
             stream.prepare_removal(0, 1)  # as in XDEL
-            deleted_id = max(stream.deleted_id, *self.deleted)
+            deleted_id = max(stream.deleted_id, *self.deleted.values())
             records.append(counters_record(stream.last_id, deleted_id, stream.entries_added))
         if records:
             edit(context, key, Edit("xdel" if self.deleted else "", records))

@@ -1,6 +1,7 @@
 """The ids of stream entries, and sequences that are sorted by them.
 
-The id `milliseconds-sequence` is one integer of 128 bits, so the next id is `id + 1`.
+The id `milliseconds-sequence` is one integer of 128 bits, so the next id is `id + 1`. Ids are
+never keys of a set or dict: a client can choose integers that all have the same hash.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Final
 
 from sortedcontainers import SortedList
@@ -41,6 +43,11 @@ def id_argument(text: bytes, default_sequence: int = 0) -> int:
     if parsed is None:
         raise CommandError(INVALID_ID)
     return parsed
+
+
+def distinct_id_arguments(texts: list[bytes]) -> list[int]:
+    """Returns the ids in ascending order, each once. Raises CommandError."""
+    return [one for one, _ in groupby(sorted(map(id_argument, texts)))]
 
 
 def bound_argument(text: bytes, default_sequence: int = 0) -> int:

@@ -30,6 +30,8 @@ from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.streams.adding import DELETE, IDS, VARYING, edit, stream_events
 from meridian_resp.types.streams.consumer_groups import record_deliveries
 from meridian_resp.types.streams.ids import (
+    ID_BYTES,
+    distinct_id_arguments,
     end_argument,
     id_argument,
     id_of,
@@ -76,7 +78,7 @@ def xack(context: Context, arguments: list[bytes]) -> Reply:
     group = None if stream is None else stream.find_group(arguments[2])
     if group is None:
         return ZERO
-    found = [one for one in {*map(id_argument, arguments[3:])} if group.pending.get(one)]
+    found = [one for one in distinct_id_arguments(arguments[3:]) if group.pending.get(one)]
     if found:
         edit(context, arguments[1], Edit("", [*map(group.delivery_removal, found)]))
     return integer(len(found))
@@ -170,7 +172,7 @@ class _Claim:
     deleted: list[bytes] = attrs.Factory(list)
     records: list[ChangedElement] = attrs.Factory(list)
     #: The time and count of each claimed entry, for an id that the command repeats.
-    _deliveries: dict[int, tuple[int, int]] = attrs.Factory(dict)
+    _deliveries: dict[bytes, tuple[int, int]] = attrs.Factory(dict)
     _tag: bytes = attrs.Factory(lambda self: tag_of(self.consumer), takes_self=True)
 
     def examine(self, entry_id: int) -> None:
@@ -180,7 +182,7 @@ class _Claim:
                 self.records.append(self.group.delivery_removal(entry_id))
                 self.deleted.append(id_reply(entry_id))
             return
-        known = self._deliveries.get(entry_id) or (pending and delivery_of(pending)[1:])
+        known = self._deliveries.get(entry[:ID_BYTES]) or (pending and delivery_of(pending)[1:])
         if known:
             at_ms, count = known
             if self.idle_ms > 0 and self.now_ms - at_ms < self.idle_ms:
@@ -190,7 +192,7 @@ class _Claim:
         else:
             return
         count = self.count if self.count >= 0 else count + (not self.has_only_ids)
-        self._deliveries[entry_id] = self.at_ms, count
+        self._deliveries[entry[:ID_BYTES]] = self.at_ms, count
         self.records.append(self.group.delivery_record(entry_id, self._tag, self.at_ms, count))
         self.claimed.append(id_reply(entry_id) if self.has_only_ids else entry_reply(entry))
         self.claimed_bytes += len(self.claimed[-1])

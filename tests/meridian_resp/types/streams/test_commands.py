@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import sys
+import time
+import timeit
 from typing import Any
 
 import pytest
 
+from meridian_resp.types.streams.ids import format_id
 from tests.harness.simulated_server import SimulatedServer
 
 NAME = "n" * 10_000
@@ -36,3 +40,26 @@ def test_names_are_not_hashed_for_each_id_or_key(
     monkeypatch.setattr(hashlib, "sha256", counting_sha256)
     assert server.ask(client, command).startswith(b"*")
     assert sum(hashed) < 10 * len(NAME)
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["XACK k g", "XDEL k", "XCLAIM k g c 0", "XDELEX k IDS 6000", "XACKDEL k g IDS 6000"],
+    ids=lambda command: command.split()[0],
+)
+def test_ids_with_the_same_hash_cost_no_more_than_others(command: str) -> None:
+    """Python hashes an integer to its remainder by a prime, so a client can choose the hash."""
+
+    def cost_s(step: int) -> float:
+        server = SimulatedServer().open()
+        client = server.connect(buffer_bytes=1 << 20)
+        ids = [format_id(number * step).decode() for number in range(1, 6001)]
+        server.ask(client, *[f"XADD k {one} f v" for one in ids])
+        server.ask(client, "XGROUP CREATE k g 0", "XREADGROUP GROUP g c STREAMS k >")
+
+        def run() -> None:
+            assert server.ask(client, f"{command} {' '.join(ids)}")[1:7] == b"6000\r\n"
+
+        return timeit.timeit(run, timer=time.thread_time, number=1)  # without garbage collections
+
+    assert cost_s(sys.hash_info.modulus) < 3 * cost_s(sys.hash_info.modulus + 1)
