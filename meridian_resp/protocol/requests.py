@@ -5,9 +5,9 @@ There are three parsers. Each handles what the previous one does not accept:
 1. A chunk with one small command, the usual case without pipelining, is split at its line ends. It
    is accepted if the result has the canonical encoding, that is, if all lengths match.
 2. Several complete commands are parsed by `hiredis.Reader`. This is a parser for *replies*: it
-   knows more types, allocates memory for announced counts, and does not check line ends. So counts
-   with 5 or more digits are never passed to it, and its result is accepted only if every argument
-   is a bulk string, judging by its type and by the length of the canonical encoding.
+   knows more types, allocates memory for announced counts, and does not check line ends. So it
+   gets no input with large counts, and its result is accepted only if every argument is a bulk
+   string, judging by its type and by the length of the canonical encoding.
 3. Everything else is parsed by the strict parser: incomplete commands at the end of a chunk,
    inline commands, requests of unauthenticated clients, and invalid input.
 
@@ -71,13 +71,11 @@ _COUNT_LINES: Final = [
 ]
 
 _EMPTY_ARRAY: Final = b"*0\r\n"
-# Counts of five or more digits go to the strict parser. It grows the list as the items arrive,
-# whereas hiredis would allocate memory for the announced count.
-assert ARGUMENTS_MAX_MIN == 10_000
-_BIG_COUNT: Final = re.compile(rb"\*[0-9]{5}")
+assert ARGUMENTS_MAX_MIN == 10_000  # a count of four digits needs no check of the limit
+_BIG_COUNTS: Final = re.compile(rb"\*([0-9]{3,5})")
 # Types that hiredis also returns as bytes or lists.
 _PLUS, _EQUALS, _GREATER, _OPENING, _TILDE, _BAR, _PERCENT = b"+=>(~|%"
-_BIG_COUNT_OF_ANY: Final = re.compile(rb"[~>%|][0-9]{5}")
+_BIG_COUNTS_OF_OTHERS: Final = re.compile(rb"[~>%|]([0-9]{3,5})")
 _VERBATIM: Final = re.compile(rb"=[0-9]+\r\n")
 _PUSH: Final = re.compile(rb">[0-9]+\r\n")
 _SET: Final = re.compile(rb"~[0-9]+\r\n")
@@ -183,7 +181,7 @@ def _read_whole_commands(data: bytes, commands: list[list[bytes]]) -> int:
 
     These are all complete commands in `data`, or none if the input is unusual.
     """
-    if data[:1] != b"*" or _BIG_COUNT.search(data) is not None:
+    if data[:1] != b"*" or ((counts := _BIG_COUNTS.findall(data)) and _are_too_big(counts, data)):
         return 0
     # Look for length lines of other RESP types, or values that look like them. Searching for one
     # literal first byte takes a fifth of the time of a search for any of them, and most chunks
@@ -195,7 +193,7 @@ def _read_whole_commands(data: bytes, commands: list[list[bytes]]) -> int:
         or (_BAR in data and _ATTRIBUTE.search(data) is not None)
         or (_PERCENT in data and _MAP.search(data) is not None)
     )
-    if is_suspect and _BIG_COUNT_OF_ANY.search(data) is not None:
+    if is_suspect and _are_too_big(_BIG_COUNTS_OF_OTHERS.findall(data), data):
         return 0
     proof = None
     if is_suspect:
@@ -215,6 +213,15 @@ def _read_whole_commands(data: bytes, commands: list[list[bytes]]) -> int:
         return 0
     commands += found
     return cut
+
+
+def _are_too_big(counts: list[bytes], data: bytes) -> bool:
+    """Returns whether the counts in `data` need the strict parser.
+
+    It grows a list as the items arrive, whereas hiredis allocates memory for each count at once,
+    also for nested arrays. An incomplete command may announce more items than `data` has bytes.
+    """
+    return 5 in map(len, counts) or sum(map(int, counts)) > len(data) + ARGUMENTS_MAX_MIN
 
 
 def _parse_replies(data: bytes, proof: _Proof | None) -> list[list[bytes]] | None:

@@ -113,6 +113,9 @@ def test_agrees_with_the_strict_parser(
 @example(b"*1\r\n$4\r\nPING\r\n>400000000\r\n", [])
 @example(b"*1\r\n~400000000\r\n", [])
 @example(b"*1\r\n*9999\r\n" + b"*9999\r\n" * 12, [])
+@example(b"*9999\r\n$0\r\n\r\n" * 100, [])
+@example(b"*999\r\n" * 1000, [])
+@example(b"*1\r\n" + b"~999\r\n" * 1000, [])
 def test_garbage_allocates_little(data: bytes, cut_places: list[int]) -> None:
     """Whatever is announced, memory stays within a small multiple of what was sent."""
     chunks = cut(data, cut_places)
