@@ -10,7 +10,6 @@ of a session has only the commands that its user may call with any arguments.
 
 from __future__ import annotations
 
-import logging
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -58,8 +57,6 @@ if TYPE_CHECKING:
     from meridian_resp.server.accounting import Accounting
     from meridian_resp.server.output import Output
     from meridian_resp.session.context import Context
-
-logger = logging.getLogger(__name__)
 
 #: Size of replies after which a client's turn ends.
 TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
@@ -689,8 +686,7 @@ class Dispatcher:
 
     def _refuse_unknown(self, session: Session, arguments: list[bytes], text: str) -> bytes:
         if arguments[0].lower() in _HTTP_WORDS:
-            logger.warning("%s sent an HTTP request to the client port", session.address)
-            self._output.close_later(session, "sent an HTTP request")
+            self._output.close_http_client(session)
             return b""
         return self._refuse(session, None, text)
 

@@ -10,6 +10,8 @@ still reads their input, and keeps it in `Session.unparsed`.
 
 from __future__ import annotations
 
+import logging
+import math
 from collections import deque
 from typing import Final
 
@@ -18,6 +20,8 @@ from meridian_resp.server.io import PEER_CLOSED, READABLE, WRITABLE, Io
 from meridian_resp.session.replies import PendingReply
 from meridian_resp.session.session import ReplyMode, Session
 
+logger = logging.getLogger(__name__)
+
 #: Amount of unsent output above the soft limit at which the commands of a client wait.
 UNSENT_BYTES_MAX: Final = 1 << 20
 _UNLIMITED: Final = BufferLimit(0, 0, 0)
@@ -25,6 +29,7 @@ _UNLIMITED: Final = BufferLimit(0, 0, 0)
 #: rest is sent when the socket is reported as writable again.
 _SEND_BYTES_MAX: Final = 1 << 18
 _SMALL_BYTES: Final = 4096
+_HTTP_WARNING_INTERVAL_S: Final = 60
 
 
 class Output:
@@ -47,6 +52,7 @@ class Output:
         self.is_tick_wanted = False
         #: Replies that wait until the log is fsynced up to an offset, ordered by offset.
         self._unsynced: deque[tuple[int, Session, PendingReply]] = deque()
+        self._http_warning_due_s = -math.inf
 
     # --- what the end of the tick has to do ---
 
@@ -68,6 +74,13 @@ class Output:
             session.is_closing = True
             session.close_reason = reason
             self.closing.append(session)
+
+    def close_http_client(self, session: Session) -> None:
+        """Like `close_later`. Any peer can cause this, so it logs at most one warning a minute."""
+        if (now_s := self._io.monotonic()) >= self._http_warning_due_s:
+            self._http_warning_due_s = now_s + _HTTP_WARNING_INTERVAL_S
+            logger.warning("%s sent an HTTP request to the client port", session.address)
+        self.close_later(session, "sent an HTTP request")
 
     def close_after_output(self, session: Session, reason: str) -> None:
         """Closes a session when its replies are sent, and executes no more of its commands."""

@@ -150,6 +150,18 @@ def test_known_attacks(data: bytes) -> None:
     assert_serves(server)
 
 
+def test_http_requests_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    server = SimulatedServer().open()
+    for minute in (1, 2):
+        for _ in range(5):
+            client = server.connect()
+            client.send(b"POST / HTTP/1.1\r\n")
+            server.step()
+            assert client.is_closed
+        assert caplog.text.count("HTTP request") == minute
+        server.pass_s(60)
+
+
 @pytest.mark.parametrize("size", [1, 7, 16_384])
 def test_a_command_that_never_ends(size: int) -> None:
     server = SimulatedServer().open()
