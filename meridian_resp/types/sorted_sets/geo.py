@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable
+from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY, READ, REPLAYED, UPDATE, integer, word
-from meridian_resp.commands.long_work import store
+from meridian_resp.commands.long_work import in_parts, store
 from meridian_resp.commands.reading import read_collection
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.jobs import Steps
@@ -18,6 +21,7 @@ from meridian_resp.protocol.replies import (
     NULL_ARRAY,
     ZERO,
     Array,
+    Parts,
     Reply,
     array,
     bulk,
@@ -372,7 +376,7 @@ class Search:
                 break
             yield
         if self.given & {b"ASC", b"DESC"} or (self.count and b"ANY" not in self.given):
-            found.sort(key=lambda one: one.distance, reverse=self.is_descending)
+            found = yield from self._by_distance(found)
         if 0 < self.count < len(found):
             is_tie = found[self.count - 1].distance == found[self.count].distance
             if is_tie and REPLAYED in self.given:
@@ -383,15 +387,35 @@ class Search:
             del found[self.count :]
         return found
 
+    def _by_distance(self, found: list[Found]) -> Steps[list[Found]]:
+        """Sorts stably. With COUNT it returns at most one member more, which shows a tie."""
+        distance, runs, ordered = attrgetter("distance"), [], []
+        for part in in_parts(found):
+            runs.append(sorted(part, key=distance, reverse=self.is_descending))
+            yield
+        merged = heapq.merge(*runs, key=distance, reverse=self.is_descending)
+        for part in in_parts(islice(merged, min(self.count or len(found), len(found)) + 1)):
+            ordered += part
+            yield
+        return ordered
+
     def _reply(self, context: Context, search: Steps[list[Found]]) -> Steps[Reply]:
         found = yield from search
-        return Array([self._shown(context, one) for one in found])
+        if len(found) <= SLICE_MEMBERS:
+            return Array([self._shown(context, one) for one in found])
+        pieces = [b"*%d\r\n" % len(found)]
+        for part in in_parts(found):
+            yield
+            pieces.append(b"".join([self._shown(context, one) for one in part]))
+        return Parts(pieces)
 
     def _collect(self, search: Steps[list[Found]]) -> Steps[SortedSet]:
-        found = yield from search
-        if b"STOREDIST" in self.given:
-            return SortedSet({one.member: one.distance for one in found})
-        return SortedSet({one.member: one.score for one in found})
+        result = SortedSet()
+        score = attrgetter("distance" if b"STOREDIST" in self.given else "score")
+        for part in in_parts((yield from search)):
+            result.apply({one.member: score(one) for one in part})
+            yield
+        return result
 
     def _shown(self, context: Context, found: Found) -> bytes:
         items = [bulk(found.member)]
