@@ -115,14 +115,15 @@ def compute_draft(
     """
     if not is_long(size):
         return finish(steps), 0
-    database, large = context.database, context.keyspace.large
+    database, keyspace = context.database, context.keyspace
     name = _job_name(context, arguments, sources)
 
     def build() -> Steps[tuple[Collection, int]]:
         built = yield from steps
         if not is_long(len(built), built.content_bytes):
             return built, 0
-        return built, (yield from large.write_draft(name, database, key, built))
+        keyspace.check_length(key)
+        return built, (yield from keyspace.large.write_draft(name, database, key, built))
 
     return _result(context, name, sources, build(), database)
 

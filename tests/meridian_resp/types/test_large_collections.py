@@ -334,3 +334,13 @@ def test_a_transaction_that_pauses_clients_replaces_an_expired_key(server: Serve
     assert server.reply("MULTI", "CLIENT PAUSE 1000 WRITE", "SADD s new", "EXEC") == ["OK", 1]
     assert server.reply("SMEMBERS s") == ["new"]
     assert server.reply("EXISTS l", "DBSIZE") == 4
+
+
+@pytest.mark.parametrize(
+    "store",
+    ["SUNIONSTORE {} s", "ZUNIONSTORE {} 1 z", "ZRANGESTORE {} z 0 -1", "SORT l ALPHA STORE {}"],
+)
+def test_no_element_is_written_for_a_key_that_is_too_long(server: Server, store: str) -> None:
+    before = server.keyspace.state.changes
+    assert str(server.reply(store.format("k" * 513))).startswith("ERR key is too long")
+    assert server.keyspace.state.changes == before
