@@ -111,15 +111,17 @@ def compute_draft(
     """Like `compute`, for a collection that will be stored at `key`.
 
     A large result is written as a draft (keyspace/large_collections.py). Returns the collection
-    and the generation of the draft, which is 0 if no draft was written.
+    and the generation of the draft, which is 0 if no draft was written. With a `size` of 0, the
+    command never waits.
     """
-    if not is_long(size):
-        return finish(steps), 0
+    quick = None if is_long(size) else finish(steps)
+    if quick is not None and not (size and is_long(len(quick), quick.content_bytes)):
+        return quick, 0
     database, keyspace = context.database, context.keyspace
     name = _job_name(context, arguments, sources)
 
     def build() -> Steps[tuple[Collection, int]]:
-        built = yield from steps
+        built = (yield from steps) if quick is None else quick
         if not is_long(len(built), built.content_bytes):
             return built, 0
         keyspace.check_length(key)

@@ -344,3 +344,17 @@ def test_no_element_is_written_for_a_key_that_is_too_long(server: Server, store:
     before = server.keyspace.state.changes
     assert str(server.reply(store.format("k" * 513))).startswith("ERR key is too long")
     assert server.keyspace.state.changes == before
+
+
+@pytest.mark.parametrize(
+    "store",
+    ["SUNIONSTORE new s", "ZUNIONSTORE new 1 z", "ZRANGESTORE new z 0 -1", "SORT z STORE new"],
+)
+def test_few_long_elements_are_stored_although_they_exceed_a_batch(store: str) -> None:
+    server = SimulatedServer(storage={"wal_record_bytes_max": 1 << 20}).open()
+    client = server.connect()
+    for member in [f"{number:0100000}" for number in range(12)]:
+        server.ask(client, f"SADD s {member}", f"ZADD z 0 {member}")
+    assert server.ask(client, store) == b":12\r\n"
+    cold = Server(server.files.process_clone())
+    assert cold.reply("SORT new STORE again") == 12
