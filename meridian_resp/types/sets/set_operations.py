@@ -6,7 +6,7 @@ seed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
@@ -41,6 +41,8 @@ DESTINATION_AND_SOURCE_KEYS: Final = (
 ALL_MEMBERS: Final = "O(N) where N is the number of members of all sets."
 SMALLEST_TIMES_SETS: Final = "O(N*M) for M sets, the smallest of which has N members"
 NO_MEMBERS: Final[AnyDict[None]] = {}
+#: Adding a member to a set takes about as long as this many lookups.
+_SMALL_RATIO: Final = 8
 #: The number of members to examine, and the result as one list per slice.
 Search = tuple[int, Iterator[list[bytes]]]
 Operation = Callable[[list[AnyDict[None]]], Search]
@@ -75,7 +77,7 @@ def sinter(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def sdiff(context: Context, arguments: list[bytes]) -> Outcome:
     """SDIFF key [key ...]."""
-    return _reply(context, arguments, _difference)
+    return _reply(context, arguments, difference)
 
 
 @command(
@@ -109,7 +111,7 @@ def sinterstore(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def sdiffstore(context: Context, arguments: list[bytes]) -> Reply:
     """SDIFFSTORE destination key [key ...]: the size of the result."""
-    return _store(context, arguments, _difference)
+    return _store(context, arguments, difference)
 
 
 @command(
@@ -136,6 +138,25 @@ def sintercard(context: Context, arguments: list[bytes]) -> Reply:
     size, parts = _intersection(_read_members(context, keys))
     found = len(compute(context, arguments, keys, size, _collect(parts, limit)))
     return integer_reply(min(found, limit) if limit else found)
+
+
+def difference(sets: Sequence[Collection[bytes]]) -> Search:
+    """Finds the members that only the first set has.
+
+    Small sets are united first. Otherwise each would cost a lookup per member of the first set.
+    """
+    first, *others = sets
+    small = [one for one in others if _SMALL_RATIO * len(one) < len(first)]
+    large = [one for one in others if _SMALL_RATIO * len(one) >= len(first)]
+
+    def parts() -> Iterator[list[bytes]]:
+        united = Set()
+        for part in in_parts(chain.from_iterable(small)):
+            united.apply(dict.fromkeys(part, True))
+            yield []
+        yield from _filtered(first, [united.members, *large] if small else large, is_member=False)
+
+    return len(first) + sum(map(len, small)), parts()
 
 
 def _read_members(context: Context, keys: list[bytes]) -> list[AnyDict[None]]:
@@ -185,12 +206,8 @@ def _intersection(sets: list[AnyDict[None]]) -> Search:
     return len(smallest), _filtered(smallest, others, is_member=True)
 
 
-def _difference(sets: list[AnyDict[None]]) -> Search:
-    return len(sets[0]), _filtered(sets[0], sets[1:], is_member=False)
-
-
 def _filtered(
-    first: AnyDict[None], others: list[AnyDict[None]], *, is_member: bool
+    first: Collection[bytes], others: Sequence[Collection[bytes]], *, is_member: bool
 ) -> Iterator[list[bytes]]:
     for part in in_parts(first):
         kept = part

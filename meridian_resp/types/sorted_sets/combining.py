@@ -1,4 +1,4 @@
-"""Unions, intersections and differences of sorted sets and sets, member by member.
+"""Unions, intersections and differences of sorted sets and sets.
 
 All members of a set have the score 1. Sources are combined from the smallest to the largest, as in
 Redis, because the order decides how sums are rounded.
@@ -8,16 +8,24 @@ from __future__ import annotations
 
 import enum
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import repeat
 from typing import Final, Union
 
 import attrs
 
+from meridian_resp.commands.long_work import in_parts
+from meridian_resp.types.sets.set_operations import difference
 from meridian_resp.types.sets.value import Set
+from meridian_resp.types.sorted_sets.removing import Scored
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 #: What a key holds; None if it does not exist.
 Source = Union[SortedSet, Set, None]
+#: Sources with their weights, the smallest first.
+_Weighted = Sequence[tuple[Source, float]]
+#: Gives the score of a member, None if it has none.
+_Lookup = Callable[[bytes], float | None]
 
 
 class Operation(enum.Enum):
@@ -60,48 +68,52 @@ class Combination:
     #: Every score of a source counts as 1.
     is_counting: bool = False
 
-    def candidates(self, sources: Sequence[Source]) -> list[Collection[bytes]]:
-        """Returns a superset of the result's members."""
-        if self.operation is Operation.UNION:
-            return [_members(source) for source in sources]
-        if self.operation is Operation.INTERSECTION:
-            return [_members(min(sources, key=_size))]
-        return [_members(sources[0])]
+    def search(self, sources: Sequence[Source]) -> tuple[int, Iterator[Scored]]:
+        """Returns the number of members to examine, and the result as one list per slice.
 
-    def scoring(self, sources: Sequence[Source]) -> Callable[[bytes], float | None]:
-        """A function that gives the score of a member in the result, None if it has none."""
+        A union has a member once for each of its sources. The caller must aggregate the scores.
+        """
         if self.operation is Operation.DIFFERENCE:
-            first, *others = map(_lookup, sources)
-            return lambda member: (
-                None if any(look(member) is not None for look in others) else first(member)
-            )
+            size, parts = difference([_members(source) for source in sources])
+            return size, _with_scores(parts, _lookup(sources[0]))
         weighted = sorted(zip(sources, self.weights, strict=True), key=lambda pair: _size(pair[0]))
-        lookups = [(_lookup(source), weight) for source, weight in weighted]
-        return self._scoring(lookups)
+        if self.operation is Operation.UNION:
+            return sum(map(_size, sources)), in_parts(self._united(weighted))
+        smallest = _members(weighted[0][0])
+        return len(smallest), _with_scores(in_parts(smallest), self._intersecting(weighted))
 
-    def _scoring(
-        self, lookups: Sequence[tuple[Callable[[bytes], float | None], float]]
-    ) -> Callable[[bytes], float | None]:
-        aggregate, is_union = self.aggregate, self.operation is Operation.UNION
+    def _united(self, weighted: _Weighted) -> Iterator[tuple[bytes, float]]:
+        for source, weight in weighted:
+            if isinstance(source, SortedSet) and not self.is_counting:
+                for member, found in source.scores.items():
+                    score = found * weight  # infinity times 0 is NaN, which counts as 0
+                    yield member, 0.0 if math.isnan(score) else score
+            else:
+                yield from zip(_members(source), repeat(weight))
+
+    def _intersecting(self, weighted: _Weighted) -> _Lookup:
+        lookups = [(_lookup(source), weight) for source, weight in weighted]
 
         def score_of(member: bytes) -> float | None:
             total = None
             for look, weight in lookups:
                 found = look(member)
                 if found is None:
-                    if is_union:
-                        continue
                     return None
                 score = weight if self.is_counting else found * weight
                 if total is not None:
-                    # Infinity times 0 is NaN. A union counts it as 0. An intersection passes it
-                    # on, as in Redis: SUM then gives 0, and MIN and MAX ignore it.
-                    total = aggregate(total, 0.0 if is_union and math.isnan(score) else score)
+                    # NaN is passed on, as in Redis: SUM then gives 0, and MIN and MAX ignore it.
+                    total = self.aggregate(total, score)
                 else:
                     total = 0.0 if math.isnan(score) else score
             return total
 
         return score_of
+
+
+def _with_scores(parts: Iterator[list[bytes]], look: _Lookup) -> Iterator[Scored]:
+    for part in parts:
+        yield [(member, score) for member in part if (score := look(member)) is not None]
 
 
 def _size(source: Source) -> int:
@@ -114,8 +126,7 @@ def _members(source: Source) -> Collection[bytes]:
     return source.members if isinstance(source, Set) else source.scores
 
 
-def _lookup(source: Source) -> Callable[[bytes], float | None]:
-    """A function that gives the score of a member in a source, None if it has none."""
+def _lookup(source: Source) -> _Lookup:
     if source is None:
         return lambda _: None
     if isinstance(source, SortedSet):

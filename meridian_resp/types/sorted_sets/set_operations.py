@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from itertools import chain, islice
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument
 from meridian_resp.commands.declarations import integer, word
-from meridian_resp.commands.long_work import compute, in_parts, store
+from meridian_resp.commands.long_work import compute, store
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, WRONG_TYPE, CommandError
 from meridian_resp.keyspace.jobs import Steps
@@ -47,16 +47,11 @@ SCORING: Final = (
     ),
 )  # fmt: skip
 WITH_SCORES: Final = word("withscores", optional=True)
-UNION_COST: Final = (
-    "O(N*K+M*log(M)) where N is the number of members of all sources, K the number of sources and"
-    " M the size of the result."
+ALL_MEMBERS: Final = (
+    "O(N+M*log(M)) where N is the number of members of all sources and M the size of the result."
 )
 INTERSECTION_COST: Final = (
     "O(N*K+M*log(M)) where N is the size of the smallest source, K the number of sources and M the"
-    " size of the result."
-)
-DIFFERENCE_COST: Final = (
-    "O(N*K+M*log(M)) where N is the size of the first source, K the number of sources and M the"
     " size of the result."
 )
 SCORE_OPTIONS: Final = frozenset((b"WEIGHTS", b"AGGREGATE"))
@@ -78,11 +73,6 @@ class Call:
     combination: Combination
     with_scores: bool = False
     limit: int = 0
-
-    @property
-    def size(self) -> int:
-        """How many members have to be looked at."""
-        return sum([len(source) for source in self.combination.candidates(self.sources)])
 
 
 def _read_call(
@@ -144,17 +134,26 @@ def _read_source(context: Context, key: bytes) -> Source:
 # --- computing ---
 
 
-def _combined(call: Call) -> Steps[SortedSet]:
-    result = SortedSet()
-    score_of = call.combination.scoring(call.sources)
-    for part in in_parts(chain.from_iterable(call.combination.candidates(call.sources))):
-        scores = {one: score_of(one) for one in part if one not in result.scores}
-        # -0.0 is stored as 0.0.
-        result.apply({one: score or 0.0 for one, score in scores.items() if score is not None})
-        if 0 < call.limit <= len(result):
-            break
-        yield
-    return result
+def _combined(call: Call) -> tuple[int, Steps[SortedSet]]:
+    """Returns the number of members to examine, and the steps that build the result."""
+    size, parts = call.combination.search(call.sources)
+    aggregate = call.combination.aggregate
+
+    def steps() -> Steps[SortedSet]:
+        result = SortedSet()
+        for part in parts:
+            scores: dict[bytes, float] = {}
+            for member, score in part:
+                total = scores[member] if member in scores else result.scores.get(member)
+                # -0.0 is stored as 0.0.
+                scores[member] = (score if total is None else aggregate(total, score)) or 0.0
+            result.apply(scores)
+            if 0 < call.limit <= len(result):
+                break
+            yield
+        return result
+
+    return size, steps()
 
 
 def _reply(
@@ -164,7 +163,7 @@ def _reply(
     options: frozenset[bytes] = SCORE_OPTIONS,
 ) -> Outcome:
     call = _read_call(context, arguments, operation, options=options | {b"WITHSCORES"})
-    found = compute(context, arguments, call.keys, call.size, _combined(call)).scores
+    found = compute(context, arguments, call.keys, *_combined(call)).scores
     work = Slices(
         members_in_slices(context, len(found), in_order(found), with_scores=call.with_scores)
     )
@@ -178,13 +177,13 @@ def _store(
     options: frozenset[bytes] = SCORE_OPTIONS,
 ) -> Outcome:
     call = _read_call(context, arguments, operation, first=2, options=options)
-    return store(context, arguments, arguments[1], call.keys, call.size, _combined(call))
+    return store(context, arguments, arguments[1], call.keys, *_combined(call))
 
 
 @command(
     "ZUNION", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SORTED_SET,
     since="6.2.0", summary="Returns the union of sorted sets or sets.",
-    complexity=UNION_COST, keys=[SOURCES], categories=["@sortedset"],
+    complexity=ALL_MEMBERS, keys=[SOURCES], categories=["@sortedset"],
     arguments=[NUMKEYS, SOURCE_KEYS, *SCORING, WITH_SCORES],
 )  # fmt: skip
 def zunion(context: Context, arguments: list[bytes]) -> Outcome:
@@ -206,7 +205,7 @@ def zinter(context: Context, arguments: list[bytes]) -> Outcome:
 @command(
     "ZDIFF", arity=-3, flags=Flag.READONLY | Flag.MOVABLEKEYS, group=Group.SORTED_SET,
     since="6.2.0", summary="Returns the difference of sorted sets or sets.",
-    complexity=DIFFERENCE_COST, keys=[SOURCES], categories=["@sortedset"],
+    complexity=ALL_MEMBERS, keys=[SOURCES], categories=["@sortedset"],
     arguments=[NUMKEYS, SOURCE_KEYS, WITH_SCORES],
 )  # fmt: skip
 def zdiff(context: Context, arguments: list[bytes]) -> Outcome:
@@ -218,7 +217,7 @@ def zdiff(context: Context, arguments: list[bytes]) -> Outcome:
     "ZUNIONSTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS,
     group=Group.SORTED_SET, since="2.0.0",
     summary="Stores the union of sorted sets or sets in a key.",
-    complexity=UNION_COST, keys=STORED, categories=["@sortedset"],
+    complexity=ALL_MEMBERS, keys=STORED, categories=["@sortedset"],
     arguments=[DESTINATION, NUMKEYS, STORED_SOURCE_KEYS, *SCORING],
 )  # fmt: skip
 def zunionstore(context: Context, arguments: list[bytes]) -> Outcome:
@@ -242,7 +241,7 @@ def zinterstore(context: Context, arguments: list[bytes]) -> Outcome:
     "ZDIFFSTORE", arity=-4, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS,
     group=Group.SORTED_SET, since="6.2.0",
     summary="Stores the difference of sorted sets or sets in a key.",
-    complexity=DIFFERENCE_COST, keys=STORED, categories=["@sortedset"],
+    complexity=ALL_MEMBERS, keys=STORED, categories=["@sortedset"],
     arguments=[DESTINATION, NUMKEYS, STORED_SOURCE_KEYS],
 )  # fmt: skip
 def zdiffstore(context: Context, arguments: list[bytes]) -> Outcome:
@@ -259,5 +258,5 @@ def zdiffstore(context: Context, arguments: list[bytes]) -> Outcome:
 def zintercard(context: Context, arguments: list[bytes]) -> Outcome:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]: 0 is no limit."""
     call = _read_call(context, arguments, Operation.INTERSECTION, options=frozenset((b"LIMIT",)))
-    found = len(compute(context, arguments, call.keys, call.size, _combined(call)))
+    found = len(compute(context, arguments, call.keys, *_combined(call)))
     return integer_reply(min(found, call.limit) if call.limit else found)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 
 from meridian_resp.types.sets.value import Set
 from meridian_resp.types.sorted_sets.value import SortedSet
+from tests.harness.command_runner import CommandRunner
 from tests.harness.simulated_server import SimulatedServer, request
 
 MEMBERS = 2500
@@ -132,3 +134,38 @@ def test_a_client_that_waits_for_the_result() -> None:
     assert server.ask(waiting, "BZPOPMIN result 0") == b""
     assert server.ask(client, "ZUNIONSTORE result 1 a") == b":%d\r\n" % MEMBERS
     assert waiting.take() == b"*3\r\n$6\r\nresult\r\n$2\r\nm0\r\n$1\r\n0\r\n"
+
+
+class CountingDict(dict[bytes, Any]):
+    lookups = 0
+
+    def __contains__(self, member: object) -> bool:
+        self.lookups += 1
+        return super().__contains__(member)
+
+    def get(self, member: bytes, default: Any = None) -> Any:
+        self.lookups += 1
+        return super().get(member, default)
+
+
+@pytest.mark.parametrize(
+    ("add", "command", "count"),
+    [
+        ("ZADD {} 1 {}", "ZUNIONSTORE result 101", 300),
+        ("ZADD {} 1 {}", "ZDIFFSTORE result 101", 200),
+        ("SADD {} {}", "SDIFFSTORE result", 200),
+    ],
+)
+def test_many_small_sources_are_not_searched_for_each_member(
+    add: str, command: str, count: int
+) -> None:
+    runner, keys = CommandRunner(), [f"k{number}" for number in range(100)]
+    for member in range(300):
+        runner.run(add.format("first", member))
+    for member, key in enumerate(keys):
+        runner.run(add.format(key, member))
+    last = getattr(runner.database.get(b"k99"), "value", None)
+    name = "members" if isinstance(last, Set) else "scores"
+    setattr(last, name, counting := CountingDict(getattr(last, name)))
+    assert runner.run(" ".join([command, "first", *keys])) == b":%d\r\n" % count
+    assert counting.lookups <= 1
