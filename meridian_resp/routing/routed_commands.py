@@ -77,7 +77,10 @@ _NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
 _EVAL_NAMES: Final = {"evalsha": "eval", "evalsha_ro": "eval_ro"}
 _OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
 #: Commands without keys that must not overtake the client's forwarded requests.
-_ORDERED: Final = frozenset({"publish", "spublish", "wait", "waitaof"})
+_ORDERED: Final = frozenset({
+    "publish", "spublish", "wait", "waitaof",
+    "dbsize", "cluster|countkeysinslot", "cluster|getkeysinslot",
+})  # fmt: skip
 
 
 class _Command:

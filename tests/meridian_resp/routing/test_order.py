@@ -6,6 +6,7 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from cluster.slots import slot_of
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
 
 A, B, C = KEYS.values()
@@ -146,3 +147,19 @@ async def test_a_write_that_timed_out_at_a_paused_leader_does_not_overwrite_the_
     assert await client.ask(f"SET {A} third") == "OK"
     await trio.sleep(5)
     assert await client.ask(f"GET {A}") == "third"
+
+
+@pytest.mark.parametrize(
+    ("question", "answer"),
+    [
+        ("DBSIZE", 1),
+        (f"CLUSTER COUNTKEYSINSLOT {slot_of(A.encode())}", 1),
+        (f"CLUSTER GETKEYSINSLOT {slot_of(A.encode())} 5", [A]),
+    ],
+    ids=["dbsize", "countkeysinslot", "getkeysinslot"],
+)
+async def test_commands_about_the_keys_of_a_node_see_the_writes_before_them(
+    servers: JoinedServers, autojump_clock: Clock, question: str, answer: object
+) -> None:
+    """A node also forwards the parts of MSET that it executes itself."""
+    assert await servers.ask(1, f"MSET {A} 1 {B} 1", question) == answer
