@@ -185,7 +185,7 @@ def cluster_countkeysinslot(context: Context, arguments: list[bytes]) -> Outcome
 
 
 def _count(database: Database, slot: int) -> Generator[None, None, Reply]:
-    found = yield from walk_slot(database, slot)
+    found = yield from _keys_in_slot(database, slot)
     return integer(len(found))
 
 
@@ -212,8 +212,20 @@ def cluster_getkeysinslot(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def _collect(database: Database, slot: int, count: int) -> Generator[None, None, Reply]:
-    found = yield from walk_slot(database, slot, count)
+    found = yield from _keys_in_slot(database, slot, count)
     return bulks(found)
+
+
+def _keys_in_slot(
+    database: Database, slot: int, keys_max: int | None = None
+) -> Generator[None, None, list[bytes]]:
+    """Raises CommandError if the partition closes between two slices, which hides the rest."""
+    served = database.state.by_slot
+    before = served[slot : slot + 1]
+    found = yield from walk_slot(database, slot, keys_max)
+    if served[slot : slot + 1] != before:
+        raise CommandError("TRYAGAIN The partition of the slot has changed")
+    return found
 
 
 @command(

@@ -8,10 +8,12 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from cluster.slots import slot_of
 from storage.snapshots import Snapshots
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.meridian_resp.routing.test_disk_space import MANY, TAG, fill, follow, save
 from tests.sim.replication.maps import Maps
+from tests.sim.server_simulation import slow_down_slices
 
 A = KEYS[1]
 
@@ -113,3 +115,20 @@ async def test_a_node_that_loses_its_map_during_an_installation_uses_the_new_cop
         assert await servers.ask(3, f"CONSISTENCY ONE GET {A}") == "new"
         servers.heal()
         await servers.settle()
+
+
+@pytest.mark.parametrize("question", ["COUNTKEYSINSLOT {}", "GETKEYSINSLOT {} 1000"])
+async def test_the_keys_of_a_slot_are_not_cut_short_by_a_split(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, question: str
+) -> None:
+    await servers.ask(1, *[f"SET {{{A}}}{number} 1" for number in range(200)])
+    monkeypatch.setattr("meridian_resp.keyspace.scanning.SLICE_RECORDS", 1)
+    slow_down_slices(monkeypatch)
+    servers.latency = lambda: 0.02
+    client, maps = servers.connect(1), Maps.starting_with(servers.map)
+    client.send("CLUSTER " + question.format(slot_of(A.encode())))
+    await trio.sleep(0.1)
+    maps.split(1)
+    await follow(servers, maps)
+    (reply,) = await client.replies(1)
+    assert str(reply).startswith("TRYAGAIN"), reply
