@@ -91,15 +91,15 @@ def shards_reply(picture: ClusterPicture, *, is_tls: bool = False) -> Reply:
     shards: dict[tuple[NodeId, ...], list[int]] = {}
     for entry in picture.ranges:
         shards.setdefault((entry.leader, *entry.replicas), []).extend((entry.first, entry.last))
+    # A leader is still pictured as a replica if all its slots are pinned to other nodes.
+    masters = {voters[0] for voters in shards} | {n for n in nodes if not nodes[n].master}
     shards |= {(node,): [] for node in set(nodes).difference(*shards)}
     return Array([
         Map([
             (text("slots"), array([integer(bound) for bound in bounds])),
             (text("nodes"), Array([
-                _shard_node(
-                    nodes[node], port_names, is_master=node == voters[0] and not nodes[node].master
-                )
-                for node in voters
+                _shard_node(nodes[n], port_names, is_master=n == voters[0] and n in masters)
+                for n in voters
             ])),
         ])
         for voters, bounds in sorted(shards.items())

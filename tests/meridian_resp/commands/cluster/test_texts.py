@@ -1,10 +1,13 @@
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from meridian_resp.commands.cluster.picture import picture
 from meridian_resp.commands.cluster.texts import nodes_text, shards_reply, slots_reply
 from meridian_resp.protocol.replies import encode
 from meridian_resp.session.cluster_port import SlotMarks
-from tests.harness.fake_cluster import FakeCluster, map_of, member
+from tests.harness.collection_model import parsed
+from tests.harness.fake_cluster import FakeCluster, client_port, map_of, member, node_id
 
 SLOTS = {1: "0-99 300", 2: "100-299", 3: "301-16383"}
 
@@ -32,3 +35,19 @@ def test_slots_and_shards_are_the_same_everywhere() -> None:
     for make in (slots_reply, shards_reply):
         replies = {encode(make(picture(seen_by(number), 0)), 2) for number in SLOTS}
         assert len(replies) == 1
+
+
+def test_a_replica_is_the_master_of_its_shard_until_it_has_handed_the_slots_back() -> None:
+    """CLUSTER NODES lists pinned slots under their owner as soon as it is reachable again."""
+    plain, nodes = map_of({1: "0-16383", 2: ""}, replicates={2: 1}), (node_id(1), node_id(2))
+    pinned = replace(
+        plain.partitions[1], placements=(("dc1", nodes),), voters=nodes, is_pinned=True
+    )
+    port = FakeCluster(1)
+    port.views = [member(1), member(2)]
+    port.set_map(replace(plain, partitions={1: pinned}))
+    port.show_leaders({1: node_id(2)})
+    ((_, slots, _, shown),) = parsed(encode(shards_reply(picture(port, 0)), 2))[0]
+    assert slots == [0, 16383]
+    roles = [(node[node.index("port") + 1], node[node.index("role") + 1]) for node in shown]
+    assert roles == [(client_port(2), "master"), (client_port(1), "replica")]
