@@ -161,11 +161,19 @@ def _is_removed(port: ClusterPort, node: NodeId) -> bool:
 
 async def _wait_removed(context: Context, node: NodeId) -> None:
     """Moves all replicas off a node, even with `auto-rebalance no`, and waits for its removal."""
-    port, planned_epoch = cluster_of(context), 0
+    port, planned_epoch, was_leaving = cluster_of(context), 0, False
     for _ in range(round(FORGET_TIMEOUT_S / FORGET_POLL_S)):
         if _is_removed(port, node):
             return
         current = port.map()
+        member = None if current is None else current.members.get(node)
+        if member is not None and member.state is MemberState.LEAVING:
+            was_leaving = True  # the answer to the decommission may arrive before its map
+        elif member is not None and was_leaving:
+            state = member.state.name.lower()
+            raise CommandError(
+                f"ERR The node was not removed, because its state was changed to {state}"
+            )
         if current is not None and current.epoch != planned_epoch:
             with suppress(requests.ClusterRequestRefused):  # the next round repeats it
                 if any(node in nodes_in(p.target) for p in current.partitions.values()):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import hiredis
 
+from cluster import requests
 from cluster.identity import NodeId
 from cluster.metadata import commands as c
-from cluster.metadata.values import ClusterMap
+from cluster.metadata.values import ClusterMap, MemberState
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SlotSet
 from meridian_resp.commands.cluster.arguments import picture_of
@@ -67,3 +68,18 @@ def test_a_node_that_owns_slots_is_not_forgotten() -> None:
     runner = node_a(first_map(3))
     assert b"decommission" in runner.change(f"cluster forget {to_redis_id(B)}")
     assert not runner.cluster.asked
+
+
+def test_forget_ends_when_the_node_is_activated_again() -> None:
+    runner = node_a(first_map(3))
+
+    def commit(request: requests.Request) -> None:
+        is_plan = isinstance(request, requests.CommitPlan)
+        command = c.SetMemberState(B, MemberState.ACTIVE) if is_plan else request
+        runner.cluster.set_map(run(runner.cluster.map(), command))
+
+    runner.cluster.on_request = commit
+    runner.cluster.show_leaders(dict.fromkeys(range(128), A))
+    reply = runner.change(f"cluster forget {to_redis_id(B)}")
+    assert reply == b"-ERR The node was not removed, because its state was changed to active\r\n"
+    assert sum(isinstance(one, requests.CommitPlan) for one in runner.cluster.asked) == 1
