@@ -229,7 +229,7 @@ def smove(context: Context, arguments: list[bytes]) -> Reply:
     destination = context.database.open_collection(destination_key, Set)
     if member not in source.members:
         return ZERO
-    if source is destination:
+    if source_key == destination_key:
         return ONE
     context.effects.change(context.database, source_key, Kind.SET, {member: False})
     if destination is None or member not in destination.members:
