@@ -26,7 +26,7 @@ import os
 import random
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import trio
@@ -452,14 +452,15 @@ def _listen(node: Node, settings: Settings, assignment: Assignment | None = None
     """Opens all client listeners. Raises OSError, with the address in its message."""
     listeners = node.listeners
     contexts = TlsContextSource(settings)
-    opened = _listen_on_ports(node, settings, contexts)
+    passed = [assignment.listener(is_tls=True)] if assignment else []
+    opened = _listen_on_ports(node, settings, contexts, passed)
     for listener in opened:
         listeners.add(listener)
     if assignment is not None:
         listeners.add(assignment.listener(is_tls=False))
-        listeners.add(_with_tls(node, [assignment.listener(is_tls=True)], contexts))
         listeners.pause()  # until the main process sends `Accept`
-    elif settings.unixsocket:
+        return  # the ports of a worker never change
+    if settings.unixsocket:
         listeners.add(_listen_on_unix(settings))
     elif not opened:
         raise OSError("nothing to listen on: set port, or unixsocket")
@@ -490,11 +491,20 @@ def _listen(node: Node, settings: Settings, assignment: Assignment | None = None
         settings.on_change(name, follow)
 
 
-def _listen_on_ports(node: Node, settings: Settings, contexts: TlsContextSource) -> list[Listener]:
-    """Listens on `port` and `tls-port`. Raises OSError after closing all listeners."""
+def _listen_on_ports(
+    node: Node,
+    settings: Settings,
+    contexts: TlsContextSource,
+    passed: Sequence[SocketListener] = (),
+) -> list[Listener]:
+    """Listens on `port` and `tls-port`. Raises OSError after closing all listeners.
+
+    Args:
+        passed: further sources of TLS clients. They share the limit of unfinished handshakes.
+    """
     opened: list[Listener] = [*_listen_on_port(settings, settings.port, "port")]
     try:
-        if encrypted := _listen_on_port(settings, settings.tls_port, "tls-port"):
+        if encrypted := [*_listen_on_port(settings, settings.tls_port, "tls-port"), *passed]:
             opened.append(_with_tls(node, encrypted, contexts))
     except OSError:
         for listener in opened:

@@ -71,6 +71,7 @@ class Listeners:
             session = self._sessions.add(connection, peer, own, now_s)
             if session is not None:
                 self._io.register(session.fd, READABLE)
+                self.close_stalled()  # or both could use the descriptors reserved for storage
 
     def accept_again(self) -> None:
         """Resumes listeners that were paused after an error; called once a second."""
@@ -80,7 +81,7 @@ class Listeners:
                 self._io.modify(listener.fileno(), READABLE)
 
     def close_stalled(self) -> None:
-        """Closes TLS handshakes that take too long; called once a second."""
+        """Closes TLS handshakes that are too old or too many; called at least once a second."""
         for listener in self._by_number.values():
             if isinstance(listener, TlsListener):
                 listener.close_stalled()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import select
 import socket
 import ssl
 import subprocess
@@ -13,6 +14,8 @@ from pathlib import Path
 import pytest
 import redis
 
+from compat_tests.ports import free_port_range
+from meridian_resp.server.tls import HANDSHAKES_SPARE
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority, Credentials
 from tests.harness.cluster_processes import PATIENT, agree, cluster_of, wait_until
 from tests.harness.server_process import Wire, free_port, launch, running
@@ -130,6 +133,42 @@ def test_stalled_handshakes_delay_no_client(port: int, ours: Credentials) -> Non
         for _ in range(200):
             stack.enter_context(Wire(("127.0.0.1", port))).socket.sendall(b"\x16\3\1\2\0\1")
         assert is_served(port, ours.client_context())
+
+
+def count_open(wires: list[Wire]) -> int:
+    """Counts the connections that the server has neither answered nor closed."""
+    poll = select.poll()
+    for wire in wires:
+        poll.register(wire.socket, select.POLLIN)
+    return len(wires) - len(poll.poll(0))
+
+
+def test_handshakes_give_their_descriptors_to_plain_clients(
+    tmp_path: Path, ours: Credentials
+) -> None:
+    plain, port = free_port(), free_port()
+    options = ("--tls-port", str(port), "--maxclients", "50", *options_of(ours))
+    with running(tmp_path, *options, port=plain), ExitStack() as stack:
+        silent = [stack.enter_context(Wire(("127.0.0.1", port))) for _ in range(60)]
+        assert is_served(port, ours.client_context())
+        for clients in range(1, 41):
+            wire = stack.enter_context(Wire(("127.0.0.1", plain)))
+            assert wire.ask("PING") == b"+PONG"
+            assert clients + count_open(silent) <= 50 + HANDSHAKES_SPARE
+
+
+def test_both_ports_of_a_worker_share_the_limit_of_handshakes(
+    tmp_path: Path, ours: Credentials
+) -> None:
+    plain = free_port_range(13)
+    options = ("--tls-port", str(plain + 1), "--gossip-port", str(plain + 2), "--workers", "1")
+    options += ("--maxclients", "50", *options_of(ours))
+    with running(tmp_path, *options, port=plain), ExitStack() as stack:
+        silent = []
+        for port in (plain + 1, plain + 11):
+            silent += [stack.enter_context(Wire(("127.0.0.1", port))) for _ in range(60)]
+            assert is_served(port, ours.client_context())
+        assert count_open(silent) <= 50 + HANDSHAKES_SPARE
 
 
 def test_a_blocked_client_that_half_closes_pops_nothing(port: int, ours: Credentials) -> None:
