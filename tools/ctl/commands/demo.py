@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import ctypes
 import shlex
 import signal
 import subprocess
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 _PORT_STEP = 10
 _POLL_S = 0.1
+_PR_SET_PDEATHSIG = 1
 
 
 def add(commands: Commands) -> None:
@@ -36,7 +38,8 @@ def add(commands: Commands) -> None:
 
 def run(options: argparse.Namespace) -> Iterator[Line]:
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+        if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+            signal.signal(number, signal.default_int_handler)
     nodes: list[_Node] = []
     try:
         yield Line(f"Starting {options.nodes} nodes, with data and logs in {options.dir}", {})
@@ -95,9 +98,14 @@ def _start(directory: Path, port: int) -> _Node:
     with log.open("ab") as output:
         # Ctrl-C must not reach the node too: a second signal would end it without a clean stop.
         process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0
-        )
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0,
+            preexec_fn=_stop_with_parent,  # safe, because this program has no threads
+        )  # fmt: skip
     return _Node(directory.name, port, command, process, log)
+
+
+def _stop_with_parent() -> None:
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM))
 
 
 def _introduction(nodes: list[_Node]) -> Line:
