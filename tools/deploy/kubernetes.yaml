@@ -37,6 +37,7 @@ metadata:
   name: meridian
 spec:
   serviceName: meridian-nodes
+  # At the first start, --seeds must name all pods. Otherwise they can form two clusters.
   replicas: 3
   # One node alone does not become ready. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
