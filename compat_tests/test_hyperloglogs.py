@@ -17,6 +17,15 @@ def test_sparse_and_dense_strings_are_equal(both2: Both) -> None:
         assert abs(both2.do("PFCOUNT", count) - count) <= count // 30
 
 
+def test_unions_of_sparse_and_dense_strings_are_equal(both2: Both) -> None:
+    counts = (30_000, 1, 1000, 5000, 100)
+    for count in counts:
+        both2.do("PFADD", count, *[f"visitor {count} {number}" for number in range(count)])
+    for keys in (counts, counts[1:], (1, "none", 100, 1), ("none", "none")):
+        both2.do("PFCOUNT", *keys)
+        both2.pipeline(("DEL", "union"), ("PFMERGE", "union", *keys), ("GET", "union"))
+
+
 def test_a_string_of_redis_can_be_copied_and_keeps_its_expiry(both2: Both) -> None:
     both2.redis.pipeline([["PFADD", "a", 1, 2, 3], ["PFCOUNT", "a"]])
     both2.do("SET", "a", both2.redis.value("GET", "a"), "EXAT", 4_102_444_800)

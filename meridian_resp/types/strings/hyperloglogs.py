@@ -17,6 +17,7 @@ from meridian_resp.types.strings.registers import (
     encode,
     estimate,
     is_dense,
+    union,
 )
 
 if TYPE_CHECKING:
@@ -73,17 +74,9 @@ def pfmerge(context: Context, arguments: list[bytes]) -> Reply:
 
 def _union(context: Context, keys: list[bytes]) -> tuple[bytearray, bool]:
     """Returns the maximum of each register, and whether one of the strings is dense."""
-    union, has_dense = bytearray(), False
-    for key in keys:
-        value = read_string(context, key)
-        if value is not None:
-            registers = decode(value)
-            if union:
-                pairs = zip(union, registers, strict=True)
-                registers = bytearray([one if one > other else other for one, other in pairs])
-            union = registers
-            has_dense |= is_dense(value)
-    return union or bytearray(REGISTERS), has_dense
+    values = [value for key in keys if (value := read_string(context, key)) is not None]
+    registers = decode(values[0]) if len(values) == 1 else union(map(decode, values))
+    return registers, any(map(is_dense, values))
 
 
 def _store(context: Context, key: bytes, value: bytes) -> None:
