@@ -72,10 +72,11 @@ _COUNT_LINES: Final = [
 
 _EMPTY_ARRAY: Final = b"*0\r\n"
 assert ARGUMENTS_MAX_MIN == 10_000  # a count of four digits needs no check of the limit
-_BIG_COUNTS: Final = re.compile(rb"\*([0-9]{3,5})")
+# hiredis needs the CRLF after a count, but accepts any two bytes in place of the one before it.
+_BIG_COUNTS: Final = re.compile(rb"\*([0-9]{3,})\r\n")
 # Types that hiredis also returns as bytes or lists.
 _PLUS, _EQUALS, _GREATER, _OPENING, _TILDE, _BAR, _PERCENT = b"+=>(~|%"
-_BIG_COUNTS_OF_OTHERS: Final = re.compile(rb"[~>%|]([0-9]{3,5})")
+_BIG_COUNTS_OF_OTHERS: Final = re.compile(rb"[~>%|]([0-9]{3,})\r\n")
 _VERBATIM: Final = re.compile(rb"=[0-9]+\r\n")
 _PUSH: Final = re.compile(rb">[0-9]+\r\n")
 _SET: Final = re.compile(rb"~[0-9]+\r\n")
@@ -221,7 +222,8 @@ def _are_too_big(counts: list[bytes], data: bytes) -> bool:
     It grows a list as the items arrive, whereas hiredis allocates memory for each count at once,
     also for nested arrays. An incomplete command may announce more items than `data` has bytes.
     """
-    return 5 in map(len, counts) or sum(map(int, counts)) > len(data) + ARGUMENTS_MAX_MIN
+    digits = max(map(len, counts), default=0)
+    return digits > 4 or sum(map(int, counts)) > len(data) + ARGUMENTS_MAX_MIN
 
 
 def _parse_replies(data: bytes, proof: _Proof | None) -> list[list[bytes]] | None:

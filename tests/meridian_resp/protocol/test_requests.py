@@ -115,6 +115,8 @@ def test_agrees_with_the_strict_parser(
 @example(b"*1\r\n*9999\r\n" + b"*9999\r\n" * 12, [])
 @example(b"*9999\r\n$0\r\n\r\n" * 100, [])
 @example(b"*999\r\n" * 1000, [])
+@example(b"*9999\r\n$0\r\n**" * 100 + b"\r\n", [])
+@example(b"*" + b"9" * 5000 + b"\r\n", [])
 @example(b"*1\r\n" + b"~999\r\n" * 1000, [])
 def test_garbage_allocates_little(data: bytes, cut_places: list[int]) -> None:
     """Whatever is announced, memory stays within a small multiple of what was sent."""
@@ -193,6 +195,15 @@ def test_open_command_is_finished_and_the_rest_goes_on() -> None:
         found += parser.feed(data[start : start + 10_007])
         assert parser.buffered < 40
     assert found == [[b"SET", b"key", b"(a+b)=c"]] * 3000
+
+
+@pytest.mark.parametrize("value", [b'{"card":"****1234"}', b"1920*1080 px", b"2*12345 m"])
+def test_numbers_inside_values_do_not_need_the_strict_parser(
+    value: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(StrictRequestParser, "read")
+    command = [b"SET", b"key", value]
+    assert RequestParser(RequestLimits()).feed(encode(command) * 100) == [command] * 100
 
 
 def test_authentication_opens_the_limits() -> None:
