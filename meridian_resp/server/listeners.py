@@ -71,7 +71,8 @@ class Listeners:
             session = self._sessions.add(connection, peer, own, now_s)
             if session is not None:
                 self._io.register(session.fd, READABLE)
-                self.close_stalled()  # or both could use the descriptors reserved for storage
+                # The client may have taken a place that a TLS handshake was using.
+                self.close_stalled()
 
     def accept_again(self) -> None:
         """Resumes listeners that were paused after an error; called once a second."""
