@@ -74,6 +74,9 @@ _EMPTY_ARRAY: Final = b"*0\r\n"
 assert ARGUMENTS_MAX_MIN == 10_000  # a count of four digits needs no check of the limit
 # hiredis needs the CRLF after a count, but accepts any two bytes in place of the one before it.
 _BIG_COUNTS: Final = re.compile(rb"\*([0-9]{3,})\r\n")
+#: Items of 8 bytes that a chunk may announce without having them: its last command can be
+#: incomplete, and the end of a value such as `****1234` looks like a count.
+_SPARE_ITEMS: Final = 100_000
 # Types that hiredis also returns as bytes or lists.
 _PLUS, _EQUALS, _GREATER, _OPENING, _TILDE, _BAR, _PERCENT = b"+=>(~|%"
 _BIG_COUNTS_OF_OTHERS: Final = re.compile(rb"[~>%|]([0-9]{3,})\r\n")
@@ -220,10 +223,10 @@ def _are_too_big(counts: list[bytes], data: bytes) -> bool:
     """Returns whether the counts in `data` need the strict parser.
 
     It grows a list as the items arrive, whereas hiredis allocates memory for each count at once,
-    also for nested arrays. An incomplete command may announce more items than `data` has bytes.
+    also for nested arrays.
     """
     digits = max(map(len, counts), default=0)
-    return digits > 4 or sum(map(int, counts)) > len(data) + ARGUMENTS_MAX_MIN
+    return digits > 4 or sum(map(int, counts)) > len(data) + _SPARE_ITEMS
 
 
 def _parse_replies(data: bytes, proof: _Proof | None) -> list[list[bytes]] | None:

@@ -197,7 +197,9 @@ def test_open_command_is_finished_and_the_rest_goes_on() -> None:
     assert found == [[b"SET", b"key", b"(a+b)=c"]] * 3000
 
 
-@pytest.mark.parametrize("value", [b'{"card":"****1234"}', b"1920*1080 px", b"2*12345 m"])
+@pytest.mark.parametrize(
+    "value", [b'{"card":"****1234"}', b"1920*1080 px", b"2*12345 m", b"****0999"]
+)
 def test_numbers_inside_values_do_not_need_the_strict_parser(
     value: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
