@@ -171,6 +171,12 @@ class SlotMarks:
                 for slot in slots:
                     marks.pop(slot, None)
 
+    def forget_nodes(self, nodes: Collection[NodeId]) -> None:
+        """Removes the marks that name one of these nodes."""
+        for marks in (self.migrating, self.importing):
+            for slot in [slot for slot, node in marks.items() if node in nodes]:
+                del marks[slot]
+
 
 def is_outside(port: ClusterPort, seeds: Sequence[str]) -> bool:
     """Returns whether a node has left a cluster or has yet to join one.

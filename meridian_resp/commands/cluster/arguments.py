@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from cluster.identity import NodeId
     from cluster.requests import Done, Request
     from meridian_resp.commands.cluster.picture import ClusterPicture, PicturedNode
-    from meridian_resp.session.cluster_port import ClusterPort
+    from meridian_resp.session.cluster_port import ClusterPort, SlotMarks
     from meridian_resp.session.context import Context
 
 DISABLED: Final = "ERR This instance has cluster support disabled"
@@ -62,6 +62,14 @@ def picture_of(context: Context) -> ClusterPicture:
     if context.session.is_tls:
         return with_tls_ports(plain, port, announced_tls_port(context.settings))
     return plain
+
+
+def marks_of(context: Context) -> SlotMarks:
+    """Returns the marks of CLUSTER SETSLOT. As in Redis, a mark ends with the node it names."""
+    marks, cluster_map = context.server.slot_marks, cluster_of(context).map()
+    if cluster_map is not None:
+        marks.forget_nodes(cluster_map.removed)
+    return marks
 
 
 def slot_argument(text: bytes, refusal: str = BAD_SLOT) -> int:

@@ -12,7 +12,12 @@ from attrs import evolve
 from cluster.redis_ids import to_redis_id
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.arguments import integer_argument
-from meridian_resp.commands.cluster.arguments import cluster_of, node_argument, picture_of
+from meridian_resp.commands.cluster.arguments import (
+    cluster_of,
+    marks_of,
+    node_argument,
+    picture_of,
+)
 from meridian_resp.commands.cluster.texts import (
     info_text,
     links_reply,
@@ -110,7 +115,7 @@ def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def cluster_nodes(context: Context, arguments: list[bytes]) -> Reply:
     """CLUSTER NODES."""
-    lines = nodes_text(picture_of(context).nodes, context.server.slot_marks)
+    lines = nodes_text(picture_of(context).nodes, marks_of(context))
     return Verbatim(lines.encode())
 
 
@@ -205,7 +210,7 @@ def cluster_getkeysinslot(context: Context, arguments: list[bytes]) -> Outcome:
     slot, count = integer_argument(arguments[2]), integer_argument(arguments[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("ERR Invalid slot or number of keys")
-    marks = context.server.slot_marks
+    marks = marks_of(context)
     if slot in marks.migrating or slot in marks.importing:
         return bulks([])
     return Slices(_collect(context.database, slot, count))
@@ -246,7 +251,7 @@ def cluster_replicas(context: Context, arguments: list[bytes]) -> Reply:
     if node.master is not None:
         raise CommandError("ERR The specified node is not a master")
     replicas = picture_of(context).replicas_of(node.node)
-    marks = context.server.slot_marks
+    marks = marks_of(context)
     return bulks([nodes_text([one], marks).rstrip("\n").encode() for one in replicas])
 
 

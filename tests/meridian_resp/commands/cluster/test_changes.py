@@ -17,6 +17,7 @@ from cluster.requests import Done, Request, RequestRefused
 from cluster.slots import SlotSet
 from tests.harness.cluster_runner import ClusterRunner
 from tests.harness.fake_cluster import map_of, member, node_id
+from tests.harness.joined_servers import key_in
 
 ID = [f"00000000000040008000{number:012x}00000000" for number in range(5)]
 OK = b"+OK\r\n"
@@ -158,6 +159,18 @@ def test_slots_with_marks_are_shown_until_they_are_stable() -> None:
     assert runner.change("cluster setslot 150 stable") == OK
     assert runner.change(f"cluster setslot 5 node {ID[2]}") == OK
     assert runner.run("cluster nodes").decode().splitlines()[1].endswith(" 0-99")
+
+
+def test_marks_end_with_the_node_that_they_name() -> None:
+    runner, key = formed(), key_in(range(5, 6))
+    runner.cluster.set_map(map_of({1: "0-99", 2: "100-199", 3: ""}, epoch=2))
+    runner.run(f"set {key} 1")
+    for mark in (f"5 migrating {ID[3]}", f"6 migrating {ID[2]}", f"150 importing {ID[3]}"):
+        assert runner.change(f"cluster setslot {mark}") == OK
+    without = map_of({1: "0-99", 2: "100-199"}, epoch=3)
+    runner.cluster.set_map(replace(without, removed=(node_id(3),)))
+    assert key in runner.run("cluster getkeysinslot 5 1").decode()
+    assert f" 0-99 [6->-{ID[2]}]\n" in runner.run("cluster nodes").decode()
 
 
 def test_nothing_is_flushed_or_reset_over_keys() -> None:
