@@ -43,6 +43,19 @@ async def test_evalsha_works_for_any_key_after_a_forwarded_eval(
     assert "Error compiling" in reply
 
 
+async def test_a_script_sees_the_same_ports_as_its_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    with_tls = servers.connect(1)
+    await with_tls.ask("PING")
+    for session in servers[1].node.registry.all():
+        session.is_tls = True
+    plain, script = servers.connect(1), request("EVAL", "return redis.call('cluster', 'slots')", 0)
+    assert await with_tls.ask("CLUSTER SLOTS") != await plain.ask("CLUSTER SLOTS")
+    for client in (with_tls, plain):
+        assert await client.ask(script) == await client.ask("CLUSTER SLOTS")
+
+
 async def test_a_script_without_keys_waits_for_earlier_requests(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

@@ -59,6 +59,13 @@ def test_the_new_owner_claims_a_slot_before_any_node_has_the_new_map() -> None:
     assert seen == [A]
 
 
+def test_setslot_needs_a_commit_although_the_local_map_shows_that_owner() -> None:
+    """The map may be outdated, for example on a node that has lost contact with the others."""
+    runner = node_a(run(first_map(3), c.MoveSlots(SlotSet.of([5]), C)))
+    runner.cluster.answer = lambda _: requests.RequestRefused("ERR no majority")
+    assert runner.change(f"cluster setslot 5 node {to_redis_id(C)}") == b"-ERR no majority\r\n"
+
+
 def test_the_state_fails_without_majorities() -> None:
     assert b"cluster_state:ok" in node_a(first_map(3), B).run("cluster info")
     assert b"cluster_state:fail" in node_a(first_map(3), B, C).run("cluster info")
