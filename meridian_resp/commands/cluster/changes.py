@@ -35,7 +35,7 @@ from meridian_resp.commands.cluster.arguments import (
     slot_argument,
     wanted_slots,
 )
-from meridian_resp.commands.cluster.picture import chosen_owner, owner_of
+from meridian_resp.commands.cluster.picture import owner_of
 from meridian_resp.commands.declarations import integer, word
 from meridian_resp.commands.help_lines import refuse_call
 from meridian_resp.errors import SYNTAX, CommandError, wrong_arguments
@@ -331,12 +331,8 @@ def _is_replica(context: Context, node: NodeId) -> bool:
 
 def _give_slot(context: Context, slot: int, node: NodeId) -> Outcome:
     """Records the wanted owner of a slot. The keys follow in the background."""
-    port, marks = cluster_of(context), context.server.slot_marks
-    is_own = node == port.own_id
-    # redis-cli sends this to the new owner first, and then to all other nodes.
-    if not is_own and chosen_owner(port, slot) == node:
-        marks.clear([slot])
-        return OK
+    marks, is_own = context.server.slot_marks, node == cluster_of(context).own_id
+    # Commit even if the local map shows this owner, because the map may be outdated.
     request = ask(context, MoveSlots(SlotSet.of([slot]), node))
 
     async def work() -> Reply:
