@@ -86,10 +86,16 @@ def wait_settled(node: ClusterProcess, keys: int = KEYS + COUNTERS) -> None:
         status = document(node)
         found = status["troubles"], status.get("moves", {}).get("items"), status.get("keys")
         is_manual = status.get("settings") == {"auto-rebalance": "no"}
-        if found == ([], [], keys) and (is_manual or document(node, "PLAN")["is_empty"]):
+        if found == ([], [], keys) and (is_manual or is_balanced(node)):
             return
         assert time.monotonic() < deadline, status
         threading.Event().wait(0.5)
+
+
+def is_balanced(node: ClusterProcess) -> bool:
+    """A plan is also empty right after it was committed, but it then shows the moves."""
+    plan = document(node, "PLAN")
+    return plan["is_empty"] and not plan["moves"]["items"]
 
 
 def fill(node: ClusterProcess) -> None:
