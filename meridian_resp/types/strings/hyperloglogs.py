@@ -21,6 +21,8 @@ from meridian_resp.types.strings.registers import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from meridian_resp.session.context import Context
 
 _GROWTH: Final = Flag.WRITE | Flag.DENYOOM
@@ -74,9 +76,18 @@ def pfmerge(context: Context, arguments: list[bytes]) -> Reply:
 
 def _union(context: Context, keys: list[bytes]) -> tuple[bytearray, bool]:
     """Returns the maximum of each register, and whether one of the strings is dense."""
-    values = [value for key in keys if (value := read_string(context, key)) is not None]
-    registers = decode(values[0]) if len(values) == 1 else union(map(decode, values))
-    return registers, any(map(is_dense, values))
+    has_dense = False
+
+    def sources() -> Iterator[bytearray]:
+        """Reads one string at a time, because each read of a string in pages makes a copy."""
+        nonlocal has_dense
+        for key in keys:
+            if (value := read_string(context, key)) is not None:
+                has_dense |= is_dense(value)
+                yield decode(value)
+
+    registers = union(sources()) if len(keys) > 1 else next(sources(), bytearray(REGISTERS))
+    return registers, has_dense
 
 
 def _store(context: Context, key: bytes, value: bytes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import tracemalloc
 from typing import Any
 
 import pytest
@@ -120,6 +121,18 @@ def test_commands_load_pages_and_treat_them_as_a_string(
     cold.keyspace.cache_bytes_max = 0
     assert str(reply(cold, *commands)) == str(reply(plain, *commands))
     assert reply(cold.restarted(), "DEBUG DIGEST") == reply(plain, "DEBUG DIGEST")
+
+
+@pytest.mark.parametrize("name", ["PFCOUNT", "PFMERGE"])
+def test_a_union_of_hyperloglogs_copies_one_string_at_a_time(server: Server, name: str) -> None:
+    tracemalloc.start()
+    try:
+        answer = server.ask(server.client, name + " k" * 100)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert answer.startswith(b"-WRONGTYPE")
+    assert peak_bytes < 10 * len(TEXT)
 
 
 def test_conditions_compare_the_whole_string(server: Server) -> None:
