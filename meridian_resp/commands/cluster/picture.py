@@ -145,12 +145,12 @@ def tls_ports(port: ClusterPort) -> dict[NodeId, int]:
 def owner_of(port: ClusterPort, slot: int, arriving: Collection[int]) -> NodeId | None:
     """Returns the owner of a slot as `picture` shows it, usually without building the picture."""
     view = port.slot_view()
-    if view and slot not in arriving and chosen_owner(port, slot) in (None, view.leaders[slot]):
+    if view and slot not in arriving and _chosen_owner(port, slot) in (None, view.leaders[slot]):
         return view.leaders[slot]
     return next((it.node for it in picture(port, 0, arriving).nodes if slot in it.slots), None)
 
 
-def chosen_owner(port: ClusterPort, slot: int) -> NodeId | None:
+def _chosen_owner(port: ClusterPort, slot: int) -> NodeId | None:
     """Returns the member that has a slot in `ClusterMap.chosen_owners`."""
     cluster_map, view = port.map(), port.slot_view()
     if cluster_map is None or view is None:
