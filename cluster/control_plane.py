@@ -93,7 +93,6 @@ class ControlPlane:
             self._setup,
         )
         self._leave_requests: list[int] = []
-        self._aliases: dict[Endpoint, NodeId] = {}
         self._have_members_changed = True
         #: The last map with which this node tried to join a cluster.
         self._offered: ClusterMap | None = None
@@ -134,7 +133,7 @@ class ControlPlane:
                 if member.endpoint == event.endpoint:
                     state.log.link_failed(member.node, now)
         elif isinstance(event, events.AliasFound):
-            self._aliases[event.endpoint] = event.node
+            state.aliases[event.endpoint] = event.node
         else:
             state.endpoint = event.endpoint
             state.swim.set_endpoint(event.endpoint, now)
@@ -437,7 +436,7 @@ class ControlPlane:
                 self._verify_removal()
             case swim_events.JoinFailed(endpoint):
                 # An answer comes from the announced endpoint, so SWIM cannot match it to an alias.
-                if self._aliases.get(endpoint) not in {m.node for m in state.live_members()}:
+                if state.aliases.get(endpoint) not in {m.node for m in state.live_members()}:
                     outbox.log(logging.WARNING, f"No node answers at the gossip port {endpoint}")
             case swim_events.LeaveFinished():
                 while self._leave_requests:

@@ -37,6 +37,7 @@ class ControlState:
         resets: ids of `Reset` requests in progress. No key may be written meanwhile.
         is_detached: the node was removed or reset, and ignores others until a CLUSTER MEET.
         has_contact: this node has got a CLUSTER MEET, or another node has contacted it.
+        aliases: the nodes that were reached at endpoints which they do not announce.
         is_unverified: the data directory may be an old copy, see `old_copies`.
         is_disputed: another process may have this node's id, see `duplicates`.
         is_ended: a `Restart` or `Stop` was issued; further input is ignored.
@@ -77,6 +78,7 @@ class ControlState:
         )
         if log.cluster in durable.aborted and log.map is None:
             log.abort(now)  # the node crashed between the two records of an abort
+        self.aliases: dict[Endpoint, NodeId] = {}
         self.bootstrap = Bootstrap(
             BootstrapState(
                 own=own,
@@ -86,7 +88,8 @@ class ControlState:
                 log=log,
                 has_data=lambda: data.key_count() > 0,
                 copies=data.copies,
-                contact=self.swim.join,
+                contact=self.swim.contact,
+                aliases=self.aliases,
                 rng=rng,
                 now=now,
             )

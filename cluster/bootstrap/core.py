@@ -7,7 +7,7 @@
 
 The cluster is formed when its metadata log has committed an entry. A node is in at most one
 cluster and one metadata log, also across crashes. Nodes that cannot reach each other may form
-separate clusters, unless `members_min` is the number of all nodes.
+separate clusters, unless `members_min` is the number of all nodes. Common `seeds` make that rare.
 
 On an unformed node, CLUSTER ADDSLOTS and SET-CONFIG-EPOCH change the node's durable *claim*, which
 becomes part of the initial cluster map.

@@ -3,6 +3,7 @@ from __future__ import annotations
 from attrs import frozen
 
 from cluster.errors import OptionError
+from cluster.identity import Endpoint
 
 
 @frozen
@@ -25,6 +26,7 @@ class BootstrapOptions:
         is_bootstrap: form a single-node cluster if no other node is known at the start.
         members_min: fewer nodes form a cluster only if an operator asks for it.
         machines_min: the same for the machines of these nodes.
+        seeds: the same for nodes that do not include more than half of these.
         warning_interval_s: interval between warnings that this node cannot proceed.
         aborted_max: how many aborted proposals are remembered.
     """
@@ -42,6 +44,7 @@ class BootstrapOptions:
     is_bootstrap: bool = False
     members_min: int = 0
     machines_min: int = 0
+    seeds: frozenset[Endpoint] = frozenset()
     warning_interval_s: float = 60.0
     aborted_max: int = 256
 

@@ -100,7 +100,7 @@ class Participant:
             reason = "it knows nodes that the proposer does not know"
             state.reply(endpoint, BootstrapRefused(cluster, reason, is_incomplete=True))
             if node in state.live:
-                state.contact((state.live[node].endpoint,), state.now)
+                state.contact(state.live[node].endpoint, state.now)
         else:
             self._proposer.withdraw()
             state.save(RecordKind.BOOTSTRAP_PREPARED, initial)

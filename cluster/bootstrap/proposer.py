@@ -13,7 +13,7 @@ import logging
 from collections.abc import Collection, Sequence
 
 from cluster.bootstrap.state import BootstrapState, is_empty
-from cluster.identity import ClusterId, NodeId, new_id
+from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import RecordKind
 from cluster.membership.events import MemberView
 from cluster.membership.node_metadata import Role
@@ -75,9 +75,12 @@ class Proposer:
         else:
             self._retry_at = state.now + state.options.stable_s
             state.warn_rarely(
-                f"No cluster is formed yet: {self._shortage(state.unformed())} are connected. "
+                f"No cluster is formed yet: {self._shortage(state.unformed())}. "
                 "Start the others, or run meridian-ctl form"
             )
+            # Gossip tries the seeds again only while a node is alone.
+            for seed in self._missing_seeds(state.unformed()):
+                state.contact(seed, state.now)
 
     def deadline(self) -> float | None:
         times = list(self._requests.values())
@@ -196,7 +199,7 @@ class Proposer:
     def _are_enough(self, others: Collection[MemberView]) -> bool:
         """Returns whether this node may form a cluster with these others.
 
-        With fewer than `members_min` nodes, the missing ones could form a second cluster.
+        Otherwise the missing nodes could form a second cluster.
         """
         return not self._shortage(others) or self._may_form_alone()
 
@@ -204,12 +207,30 @@ class Proposer:
         """Describes what is missing to form a cluster with these others; empty if nothing is."""
         state, options = self._state, self._state.options
         if len(others) + 1 < options.members_min:
-            return f"seeds names {options.members_min} nodes, and {len(others) + 1}"
+            return f"seeds names {options.members_min} nodes, and {len(others) + 1} are connected"
         places = (member.metadata for member in (state.live[state.own], *others))
         machines = len({(place.datacenter, place.rack, place.machine) for place in places})
         if machines < options.machines_min:
-            return f"it needs {options.machines_min} machines with different names, and {machines}"
+            return (
+                f"it needs {options.machines_min} machines with different names, "
+                f"and {machines} are connected"
+            )
+        missing = self._missing_seeds(others)
+        if missing and 2 * len(missing) >= len(options.seeds):
+            names = ", ".join(map(str, missing))
+            return f"it needs more than half of its seeds, and has not reached {names}"
         return ""
+
+    def _missing_seeds(self, others: Collection[MemberView]) -> list[Endpoint]:
+        """Returns the seeds that are neither this node nor one of the others."""
+        state = self._state
+        if state.durable.is_detached:
+            return []  # its seeds belong to its former cluster
+        members = (state.live[state.own], *others)
+        nodes = {member.node for member in members}
+        found = {member.endpoint for member in members}
+        found.update(alias for alias, node in state.aliases.items() if node in nodes)
+        return sorted(state.options.seeds - found, key=str)
 
     def _collect_claims(self) -> None:
         state = self._state

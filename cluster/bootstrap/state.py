@@ -7,7 +7,7 @@ a crash could undo.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Protocol
 
@@ -129,6 +129,7 @@ class BootstrapState:
         has_data: returns whether this node has keys.
         copies: see `DataPort.copies`. On an unformed node, they are left from a former cluster.
         contact: starts an exchange of membership tables with another node.
+        aliases: see `ControlState`.
         now: time of the current event.
         live: nodes that are alive or suspected, including this one.
         stable_since: when `live` last changed. Suspicions do not count.
@@ -141,7 +142,8 @@ class BootstrapState:
     log: InitialLog
     has_data: Callable[[], bool]
     copies: Callable[[], list[SlotSet]]
-    contact: Callable[[tuple[Endpoint, ...], float], None]
+    contact: Callable[[Endpoint, float], None]
+    aliases: Mapping[Endpoint, NodeId]
     rng: Random
     now: float
     live: dict[NodeId, MemberView] = field(factory=dict, init=False)

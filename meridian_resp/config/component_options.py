@@ -145,6 +145,10 @@ def gossip_port(settings: Parameters) -> int:
     return settings.gossip_port or (settings.port or settings.tls_port) + _REDIS_BUS_DISTANCE
 
 
+def seed_endpoints(settings: Parameters) -> tuple[Endpoint, ...]:
+    return tuple(parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds)
+
+
 def listening_endpoint(settings: Parameters) -> Endpoint:
     """Where the node listens for other nodes, as a numeric address.
 
@@ -200,6 +204,7 @@ def _tls_files(settings: Parameters) -> TlsFiles | None:
 
 
 def _control_options(settings: Parameters) -> ControlOptions:
+    seeds = seed_endpoints(settings)
     return ControlOptions(
         swim=SwimOptions(
             packet_reserve_bytes=SEAL_BYTES, suspicion_scale=suspicion_scale(settings)
@@ -211,8 +216,9 @@ def _control_options(settings: Parameters) -> ControlOptions:
             replicas=settings.cluster_replicas,
             is_bootstrap=settings.cluster_bootstrap,
             members_min=len(set(settings.seeds)),
+            seeds=frozenset(seeds),
         ),
-        seeds=tuple(parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds),
+        seeds=seeds,
         partition_bytes_max=settings.partition_size_max_bytes,
         is_auto_rebalance=settings.auto_rebalance,
         rebalance_settle_s=float(settings.rebalance_settle_s),

@@ -370,7 +370,8 @@ class Parameters(StorageParameters):
         "seeds", EndpointsType(), (), Section.CLUSTER,
         "Nodes to contact at start. Ports are gossip ports; without one, the node's own"
         " gossip-port is used. All nodes can have the same list. A new cluster forms only when"
-        " at least as many nodes are connected as the list has addresses.", change=Change.NEVER,
+        " at least as many nodes are connected as the list has addresses, and more than half"
+        " of the seeds are among them.", change=Change.NEVER,
     )
     cluster_name: str = row(
         "cluster-name", NameType("NAME"), "meridian", Section.CLUSTER,

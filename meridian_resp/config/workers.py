@@ -6,10 +6,15 @@ import os
 import socket
 from typing import Final
 
-from cluster.identity import Endpoint, is_loopback, is_wildcard, parse_endpoint
+from cluster.identity import Endpoint, is_loopback, is_wildcard
 from cluster.membership.node_metadata import TEXT_CHARACTERS_MAX
 from cluster.transport.network import family_of, is_numeric, own_address_towards
-from meridian_resp.config.component_options import gossip_port, listening_endpoint, node_secret
+from meridian_resp.config.component_options import (
+    gossip_port,
+    listening_endpoint,
+    node_secret,
+    seed_endpoints,
+)
 from meridian_resp.config.parameters import Parameters
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.sources import Origin
@@ -51,7 +56,7 @@ def local_addresses(server: Parameters) -> tuple[str, str]:
     if not is_wildcard(host):
         return host, host
     # Not loopback: a worker announces the address of its first connection to other machines.
-    seeds = [parse_endpoint(seed, gossip_port(server)).host for seed in server.seeds]
+    seeds = [seed.host for seed in seed_endpoints(server)]
     return host, own_address_towards(filter(is_numeric, seeds), family_of(host))
 
 
@@ -65,7 +70,7 @@ def become_worker(
         secret: used if the server has neither `seeds` nor `cluster-secret`.
     """
     ports, is_alone = worker_ports(settings, number), not settings.seeds
-    seeds = [parse_endpoint(seed, gossip_port(settings)) for seed in settings.seeds]
+    seeds = list(seed_endpoints(settings))
     for other in range(1, settings.workers + 1):
         seeds.append(Endpoint(addresses[1], worker_ports(settings, other)["gossip-port"]))
     is_chosen = settings.origin("cluster-replicas").origin is not Origin.DEFAULT

@@ -19,6 +19,7 @@ import trio
 from cluster.slots import SLOT_COUNT, SlotSet
 from meridian_resp import __version__
 from meridian_resp.commands.access_checks import refuse_request
+from meridian_resp.config.component_options import seed_endpoints
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.workers import (
     SOCKETS_VARIABLE,
@@ -108,6 +109,7 @@ class Assignment:
             options.control.bootstrap,
             members_min=server.workers,
             machines_min=machines_needed(server),
+            seeds=frozenset(() if server.cluster_bootstrap else seed_endpoints(server)),
         )
         return attrs.evolve(options, control=attrs.evolve(options.control, bootstrap=bootstrap))
 

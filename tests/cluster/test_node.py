@@ -146,6 +146,16 @@ async def test_only_a_seed_that_does_not_answer_is_logged(
         assert warnings() == {"No node answers at the gossip port 127.1:1"}
 
 
+async def test_nodes_recognize_seeds_that_are_given_by_name(tmp_path: Path) -> None:
+    plain = [options_for(tmp_path / name) for name in "12"]
+    seeds = tuple(Endpoint("127.1", options.listening.port) for options in plain)
+    bootstrap = evolve(plain[0].control.bootstrap, seeds=frozenset(seeds))
+    control = evolve(plain[0].control, seeds=seeds, bootstrap=bootstrap)
+    first, second = (evolve(options, control=control) for options in plain)
+    async with running(first) as one, running(second) as other:
+        await until(lambda: one.map() and other.map())
+
+
 async def test_an_answer_waits_until_a_failing_disk_works_again(tmp_path: Path) -> None:
     files, answers = CrashableFileSystem(), []
     async with running(options_for(tmp_path), files) as node:

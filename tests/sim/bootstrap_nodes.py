@@ -74,7 +74,8 @@ class BootstrapProcess:
                 log=self.log,
                 has_data=lambda: has_data,
                 copies=list,
-                contact=lambda endpoints, now: self.contacted.extend(endpoints),
+                contact=lambda target, now: self.contacted.append(target),
+                aliases={},
                 rng=Random(f"{number} {now}"),
                 now=now,
             )

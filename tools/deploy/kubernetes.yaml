@@ -37,7 +37,7 @@ metadata:
   name: meridian
 spec:
   serviceName: meridian-nodes
-  # At the first start, --seeds must name all pods. Otherwise they can form two clusters.
+  # At the first start, --seeds should name all pods: see docs/installation.md.
   replicas: 3
   # One node alone does not become ready. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
