@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from cluster import requests as r
 from cluster.control_state import ControlState
 from cluster.identity import NodeId
+from cluster.membership.messages import MemberStatus
 from cluster.metadata import commands, failover
 from cluster.metadata.partition_changes import apply_wanted_owners, splittable
 from cluster.metadata.values import ClusterMap, MemberState, leader_in
@@ -169,9 +170,17 @@ class Rebalancing:
 
     def _plan(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
         if swap := replacement(current, live):
-            text = f"Node {swap.new} replaces the dead node {swap.old}, whose address it has"
+            text = (
+                f"Node {swap.new} replaces the dead node {swap.old}, whose name or address it has"
+            )
             self._state.outbox.log(logging.WARNING, text)
             return swap
+        suspected = {
+            m.node for m in self._state.swim.members() if m.status is MemberStatus.SUSPECTED
+        }
+        if replacement(current, live - suspected):
+            self._idle_for = None  # the end of a suspicion does not change `live`
+            return None
         endpoints = [member.endpoint for node, member in current.members.items() if node in live]
         if len(set(endpoints)) < len(endpoints):
             return None  # a member is about to be declared dead, and will be replaced

@@ -319,13 +319,30 @@ def awaited_nodes(
 
 
 def replacement(current: ClusterMap, live: Collection[NodeId]) -> ReplaceMember | None:
-    """Finds a node that has lost its disk: a new, empty member at the address of a dead one."""
-    takers = _taking_members(current, live)
-    dead = {(m.datacenter, m.endpoint): m.node for m in takers if m.node not in live}
-    for member in takers:
-        old = dead.get((member.datacenter, member.endpoint))
-        if old is not None and not current.partitions_with(member.node):
-            return ReplaceMember(old, member.node)
+    """Finds a node that has lost its disk: a live, empty member whose predecessor is dead."""
+    for node in sorted(live):
+        old = predecessor(current, node) if node in current.members else None
+        if old is not None and old.is_taking and old.node not in live:
+            return ReplaceMember(old.node, node)
+    return None
+
+
+def predecessor(current: ClusterMap, node: NodeId) -> MapMember | None:
+    """Returns the member whose copies this one should get, or is getting, after a lost disk.
+
+    That is the only other member with its name, or else one with its address. The result may be
+    alive.
+    """
+    new = current.members[node]
+    others = [
+        m for m in current.members.values() if m is not new and m.datacenter == new.datacenter
+    ]
+    by_name = [m for m in others if new.name and m.name == new.name]
+    by_address = [m for m in others if m.endpoint == new.endpoint]
+    for old in by_name + by_address if len(by_name) == 1 else by_address:
+        is_due = not (old.is_taking and current.partitions_with(node))
+        if new.is_taking and is_due and current.partitions_with(old.node):
+            return old
     return None
 
 

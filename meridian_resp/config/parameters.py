@@ -416,8 +416,8 @@ class Parameters(StorageParameters):
     )
     node_name: str = row(
         "node-name", NameType("NAME"), "", Section.CLUSTER,
-        "Name of this node. meridian-ctl shows it, and accepts it instead of the node id.",
-        change=Change.NEVER,
+        "Name of this node. meridian-ctl shows it, and accepts it instead of the node id. Each"
+        " node needs its own: a new node replaces a dead one with its name.", change=Change.NEVER,
     )
     capacity_weight: float = row(
         "capacity-weight", DecimalType(WEIGHT_MIN, WEIGHT_MAX), 1.0, Section.CLUSTER,

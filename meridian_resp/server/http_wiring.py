@@ -11,6 +11,7 @@ import trio
 
 from cluster.identity import Endpoint
 from cluster.overview import own_datacenters
+from cluster.placement.planning import predecessor
 from cluster.transport.network import listen_failure
 from meridian_resp.commands.cluster.meridian_documents import unserved, why_no_map
 from meridian_resp.commands.cluster.meridian_values import JsonObject
@@ -155,6 +156,11 @@ class Readiness:
         if status.leaderless and (is_early or len(status.leaderless) == status.partitions):
             return [f"{len(status.leaderless)} partitions have no leader yet"]
         own_id = node.cluster.own_id
+        if old := predecessor(replicas.map, own_id):
+            return [
+                f"this node has the name or the address of {old.label}, but not yet its copies. "
+                "Without auto-rebalance, run meridian-ctl replace"
+            ]
         own = {number for number, it in replicas.map.partitions.items() if own_id in it.voters}
         following = {number for number, it in replicas.core.groups.items() if it.follows}
         if lagging := own.difference(following, replicas.served, status.leaderless):

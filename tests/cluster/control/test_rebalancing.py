@@ -331,3 +331,41 @@ def test_a_voter_that_leaves_a_renamed_datacenter_does_not_take_all_data(name: s
     current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
     voters = {frozenset(partition.voters) for partition in current.partitions.values()}
     assert voters == {frozenset(map(node_id, (0, 1, 2)))}
+
+
+def with_names(*names: str) -> CalmWorld:
+    world = CalmWorld(0)
+    for name in names:
+        world.machines.append(world.world.add(world.options, metadata=NodeMetadata(name=name)))
+    world.meet()
+    world.run(15.0)
+    return world
+
+
+@pytest.mark.parametrize("downtime_s", [0.0, 30.0])
+def test_a_new_node_with_the_name_of_a_dead_one_replaces_it(downtime_s: float) -> None:
+    world = with_names("db1", "db2", "db3")
+    first, _, lost = world.machines
+    old = lost.state.own_id
+    before = SlotView(map_of(first)).ranges_of(old)
+    world.must(first, r.ScaleSuspicions(5.0))
+    world.must(world.machines[1], r.ScaleSuspicions(5.0))
+    world.world.crash(lost, "dropped")
+    world.run(downtime_s)
+    new = world.world.add(world.options, metadata=NodeMetadata(name="db3"))
+    world.meet(new)
+    world.run_until(lambda: old not in map_of(first).members, 200.0)
+    assert SlotView(map_of(first)).ranges_of(new.state.own_id) == before
+
+
+@pytest.mark.parametrize(("names", "is_down"), [("aaa", True), ("abc", False), ("   ", True)])
+def test_a_common_name_or_that_of_a_live_node_replaces_nothing(names: str, is_down: bool) -> None:
+    world = with_names(*map(str.strip, names))
+    first, _, last = world.machines
+    if is_down:
+        world.world.crash(last, "dropped")
+    new = world.world.add(world.options, metadata=NodeMetadata(name=names[2].strip()))
+    world.meet(new)
+    world.run(60.0)
+    assert [m.state for m in map_of(first).members.values()] == [MemberState.ACTIVE] * 4
+    assert map_of(first).partitions_with(new.state.own_id)
