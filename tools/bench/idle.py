@@ -80,7 +80,7 @@ def measure(
 def measure_server(server: Server, connections: int, seconds: int) -> IdleCost:
     """Measures one server."""
     if server.pid is None:
-        raise BenchmarkError(f"{server.name}: the process must run on this machine")
+        raise BenchmarkError(f"{server.name}: it must run on this machine, as one process")
     before = resident_bytes(server.pid)
     with idle_connections(server.address, connections):
         time.sleep(SETTLING_SECONDS)

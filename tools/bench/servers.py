@@ -23,10 +23,13 @@ from typing import cast
 
 import attrs
 
+from tools.bench.accounting import process_clock_ns
 from tools.connection import Address, Connection, ConnectionLost, ErrorReply
 
 START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 20.0
+#: The CPU clock of another process can lag by a tick of the scheduler.
+CLOCK_TOLERANCE_S = 0.02
 LOG_NAME = "server.log"
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -42,7 +45,8 @@ class Server:
 
     Attributes:
         name: `redis` or `meridian`, as in the report.
-        pid: process id on this machine; None if it runs elsewhere, without CPU figures.
+        pid: process id on this machine; None if there is no such single process. Then there are
+            no CPU figures.
         core: the core it is pinned to, if any.
         setup: how it was started, for the report.
         is_ours: it was started here and may be stopped.
@@ -125,10 +129,10 @@ def take(name: str, address: Address) -> Server:
     try:
         with Connection(address) as connection:
             facts = connection.info("server")
+            pid = int(facts.get("process_id", "0"))
+            known = address.is_local and pid > 0 and _is_served_by(connection, pid)
     except (ConnectionLost, ErrorReply) as error:
         raise BenchmarkError(f"{name}: {error}") from error
-    pid = int(facts.get("process_id", "0"))
-    known = address.is_local and pid > 0 and Path(f"/proc/{pid}").exists()
     return Server(
         name=name,
         address=address,
@@ -137,6 +141,22 @@ def take(name: str, address: Address) -> Server:
         core=None,
         setup=f"already running at {address}",
     )
+
+
+def _is_served_by(connection: Connection, pid: int) -> bool:
+    """Returns whether the CPU time in INFO is that of this local process.
+
+    The process id of a server in a container or behind a tunnel names some other process here.
+    With `workers`, it names only one of them.
+    """
+    try:
+        before_s = process_clock_ns(pid) / 1e9
+        cpu = connection.info("cpu")
+        after_s = process_clock_ns(pid) / 1e9
+        reported_s = float(cpu["used_cpu_sys"]) + float(cpu["used_cpu_user"])
+    except (ProcessLookupError, KeyError):
+        return False
+    return before_s - CLOCK_TOLERANCE_S <= reported_s <= after_s + CLOCK_TOLERANCE_S
 
 
 @contextmanager
@@ -155,6 +175,11 @@ def started(
     with temporary_process(name, [*command, "--dir"], core) as (process, log):
         address = Address(port=port)
         facts = wait_until_it_answers(name, process, address, log)
+        if facts.get("process_id") != str(process.pid):
+            raise BenchmarkError(
+                f"{name}: another process answers than the one that was started, so its CPU time "
+                "cannot be measured. For a server with workers, use `meridian-bench run`"
+            )
         yield Server(name, address, version_of(facts), process.pid, core, setup, True, process)
 
 

@@ -22,6 +22,7 @@ from tools.bench.servers import (
     meridian_server,
     redis_server,
     running_address,
+    started,
     version_of,
 )
 from tools.connection import Address, Connection, ConnectionLost
@@ -62,6 +63,24 @@ def test_running_server_is_taken_as_it_is() -> None:
             assert server.core is None
         with Connection(fake.address) as connection:
             assert connection.call("PING") == b"PONG"
+
+
+def test_process_id_from_a_container_is_not_taken_for_a_local_process() -> None:
+    text = b"process_id:%d\r\nused_cpu_sys:0.001\r\nused_cpu_user:0.001\r\n" % os.getpid()
+    with answering_server(lambda command: b"$%d\r\n%b\r\n" % (len(text), text)) as fake:
+        with redis_server(str(fake.address), None) as server:
+            assert server.pid is None
+
+
+@pytest.mark.process
+def test_server_is_refused_if_its_children_serve_the_clients(tmp_path: Path) -> None:
+    program = tmp_path / "server"
+    program.write_text("#!/bin/sh\nexec tail -f /dev/null\n")
+    program.chmod(0o755)
+    with answering_server() as worker:
+        with pytest.raises(BenchmarkError, match="another process answers"):
+            with started("meridian", [str(program)], worker.address.port, None, ""):
+                pytest.fail("the CPU time would be that of an idle process")
 
 
 def test_missing_server_is_reported() -> None:
