@@ -54,10 +54,13 @@ REQUESTS = 400_000
 def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit code: 0 success, 1 failure, 2 wrong arguments, 130 interrupted.
 
-    SIGINT and SIGTERM also stop the servers that were started, through their context managers.
+    SIGINT, SIGTERM and SIGHUP also stop the servers that were started and delete the keys of a
+    run, through their context managers.
     """
     options = parser().parse_args(arguments)
     signal.signal(signal.SIGTERM, stop)
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+        signal.signal(signal.SIGHUP, stop)
     try:
         text: str = options.run(options)
     except (BenchmarkError, ConnectionLost, ErrorReply, OSError) as error:
@@ -74,7 +77,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def stop(number: int, frame: FrameType | None) -> None:
-    """Handles SIGTERM like Ctrl-C."""
+    """Handles SIGTERM and SIGHUP like Ctrl-C."""
+    # When a terminal closes, both the shell and the kernel may send SIGHUP.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 

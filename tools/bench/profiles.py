@@ -146,8 +146,9 @@ def measure(settings: Settings, password: str) -> RunResult:
         try:
             progress.begin("deleting keys")
             run.for_each_key("UNLINK key", progress)
-        except (BenchmarkError, ConnectionLost) as error:
-            raise BenchmarkError(f"{error}; keys named {run.prefix}* may be left") from error
+        except (BenchmarkError, ConnectionLost, KeyboardInterrupt) as error:
+            cause = str(error) or "stopped"
+            raise BenchmarkError(f"{cause}; keys named {run.prefix}* may be left") from error
         finally:
             progress.clear()
     return RunResult(settings=settings, server_version=version, rows=tuple(rows))

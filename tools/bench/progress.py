@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from typing import TextIO
 
 BAR_CHARACTERS = 28
@@ -39,14 +40,10 @@ class Progress:
 
     def draw(self) -> None:
         self._drawn_s = time.monotonic()
-        if self._shown:
-            self._stream.write(f"\r\x1b[K{self.line()}")
-            self._stream.flush()
+        self._show(self.line())
 
     def clear(self) -> None:
-        if self._shown:
-            self._stream.write("\r\x1b[K")
-            self._stream.flush()
+        self._show("")
 
     def line(self) -> str:
         """Returns the bar as text, with the remaining time once a step is finished."""
@@ -56,3 +53,9 @@ class Progress:
         left = f", about {run_s / share - run_s:.0f} s left" if share else ""
         bar = "#" * filled + "." * (BAR_CHARACTERS - filled)
         return f"[{bar}] {self._steps_done}/{self._steps_total} {self._text} ({run_s:.0f} s{left})"
+
+    def _show(self, text: str) -> None:
+        if self._shown:
+            with suppress(OSError):  # a closed terminal must not prevent the cleanup
+                self._stream.write(f"\r\x1b[K{text}")
+                self._stream.flush()

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
+import subprocess
+import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -69,6 +74,33 @@ def test_keys_are_deleted_after_an_interrupt(
     monkeypatch.setattr(LoadClient, "run_paced", interrupt)
     assert run(server.address, "--rate", "1000") == 130
     assert server.call("DBSIZE") == 1
+
+
+def test_keys_are_deleted_when_the_terminal_is_closed(server: Connection) -> None:
+    screen, terminal = os.openpty()
+    words = ["--server", str(server.address), "--password", "sesame", "--keys", "250"]
+    command = [sys.executable, "-m", "tools.bench", "run", *words, "--seconds", "60"]
+    heed_hangup = partial(signal.signal, signal.SIGHUP, signal.SIG_DFL)
+    with subprocess.Popen(command, stderr=terminal, preexec_fn=heed_hangup) as process:
+        os.close(terminal)
+        shown = b""
+        while b"100% reads" not in shown:
+            shown += os.read(screen, 4096)
+        os.close(screen)
+        process.send_signal(signal.SIGHUP)
+    assert server.call("DBSIZE") == 1
+
+
+def test_interrupted_deletion_names_the_keys(
+    capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*arguments: object, **options: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(LoadClient, "run", interrupt)
+    with answering_server() as server:
+        assert main(["run", "--server", str(server.address)]) == 1
+    assert "keys named meridian-bench:" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
