@@ -28,7 +28,7 @@ from tools.bench import (
     workload,
 )
 from tools.bench.machine import cores_for_measuring
-from tools.bench.servers import BenchmarkError, meridian_server, redis_server
+from tools.bench.servers import BenchmarkError, meridian_server, redis_server, running_address
 from tools.connection import Address, ConnectionLost, ErrorReply
 from tools.ctl.general import PASSWORD_VARIABLE, address
 
@@ -69,10 +69,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         print("meridian-bench: stopped", file=sys.stderr)
         return 130
-    if options.output:
-        Path(options.output).write_text(text + "\n", encoding="utf-8")
-    else:
+    if not options.output:
         print(text)
+        return 0
+    try:
+        options.output.write_text(text + "\n", encoding="utf-8")
+    except OSError as error:
+        print(text)
+        print(f"meridian-bench: {options.output}: {error.strerror}", file=sys.stderr)
+        return 1
     return 0
 
 
@@ -127,7 +132,7 @@ def add_run(command: argparse.ArgumentParser) -> None:
     add("--keys", type=positive, help="number of keys (default: that of the profile)")
     add("--value-bytes", type=positive, help="size of values (default: that of the profile)")
     add("--consistency", default="", metavar="LEVEL", help="default: that of the server")
-    add("--plot", type=Path, metavar="FILE", help="also draw the result as SVG")
+    add("--plot", type=output_file, metavar="FILE", help="also draw the result as SVG")
     add_formats(command)
     command.set_defaults(run=run_profile)
 
@@ -165,7 +170,7 @@ def add_moves(command: argparse.ArgumentParser) -> None:
 
 def add_page(command: argparse.ArgumentParser) -> None:
     add_load(command)
-    command.add_argument("--output", metavar="FILE", help="write the page there")
+    command.add_argument("--output", type=output_file, metavar="FILE", help="write the page there")
     command.set_defaults(run=run_page)
 
 
@@ -266,6 +271,7 @@ def add_servers(command: argparse.ArgumentParser) -> None:
     )
     add(
         "--meridian",
+        type=host_and_port,
         default="",
         metavar="HOST:PORT",
         help="a running Meridian whose keys may be overwritten; by default one is started",
@@ -292,7 +298,7 @@ def add_formats(command: argparse.ArgumentParser, *, markdown: bool = False) -> 
     formats.add_argument("--json", action="store_true", help="for programs")
     if markdown:
         formats.add_argument("--markdown", action="store_true", help="for documents")
-    command.add_argument("--output", metavar="FILE", help="write the result there")
+    command.add_argument("--output", type=output_file, metavar="FILE", help="write it there")
 
 
 def compare_settings(options: argparse.Namespace) -> compare.Settings:
@@ -326,8 +332,6 @@ def run_profile(options: argparse.Namespace) -> str:
         rate=options.rate,
         consistency=options.consistency.upper(),
     )
-    if options.plot and not options.plot.parent.is_dir():
-        raise BenchmarkError(f"there is no directory {options.plot.parent}")
     result = profiles.measure(settings, options.password)
     if options.plot:
         options.plot.write_text(plot.as_svg(result), encoding="utf-8")
@@ -369,6 +373,8 @@ def run_moves(options: argparse.Namespace) -> str:
         quiet_seconds=options.seconds,
         meridian_options=server_options(options.option),
     )
+    if not settings.keys:
+        raise BenchmarkError("--value-bytes must not exceed --megabytes")
     result = moves.measure(settings)
     return report.json_of(result) if options.json else moves.as_text(result)
 
@@ -496,7 +502,28 @@ def known(text: str, names: Sequence[str]) -> tuple[str, ...]:
 
 def core(text: str) -> int | None:
     """Parses the number of a core, or "none"."""
-    return None if text == "none" else int(text)
+    if text == "none":
+        return None
+    cores = [str(number) for number in sorted(os.sched_getaffinity(0))]
+    if text not in cores:
+        raise argparse.ArgumentTypeError(f"{text}: must be none or one of {', '.join(cores)}")
+    return int(text)
+
+
+def host_and_port(text: str) -> str:
+    if text and running_address(text) is None:
+        raise argparse.ArgumentTypeError(f"{text}: must be HOST:PORT")
+    return text
+
+
+def output_file(text: str) -> Path:
+    """Refuses a wrong path before the measurement, which may take minutes."""
+    path = Path(text)
+    if os.path.isdir(path):
+        raise argparse.ArgumentTypeError(f"{path} is a directory")
+    if not os.path.isdir(path.parent):
+        raise argparse.ArgumentTypeError(f"there is no directory {path.parent}")
+    return path
 
 
 if __name__ == "__main__":

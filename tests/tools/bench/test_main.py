@@ -67,6 +67,12 @@ def test_failure_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
         (["mixed", "--phases", "loud"], "loud: must be one of quiet"),
         (["compare", "--clients", "x"], "must be a whole number"),
         (["compare", "--json", "--markdown"], "not allowed with"),
+        (["compare", "--meridian", "localhost"], "localhost: must be HOST:PORT"),
+        (["compare", "--server-core", "9999"], "9999: must be none or one of"),
+        (["compare", "--load-core=-1"], "-1: must be none or one of"),
+        (["compare", "--output", "/no/such/file"], "there is no directory /no/such"),
+        (["page", "--output", "/"], "/ is a directory"),
+        (["run", "--plot", "/no/such/file"], "there is no directory /no/such"),
         ([], "required"),
     ],
 )
@@ -74,9 +80,25 @@ def test_wrong_arguments_are_refused(
     words: list[str], complaint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
-        main(words)
+        parser().parse_args(words)
     assert ended.value.code == 2
     assert complaint in capsys.readouterr().err
+
+
+def test_result_is_printed_if_its_file_cannot_be_written(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with answering_server() as one, answering_server() as other:
+        assert main(small(str(one.address), str(other.address), "--output", "/dev/full")) == 1
+    printed = capsys.readouterr()
+    assert "meridian / redis" in printed.out
+    assert printed.err == "meridian-bench: /dev/full: No space left on device\n"
+
+
+def test_moves_need_a_key(capsys: pytest.CaptureFixture[str]) -> None:
+    size = ["--nodes", "2", "--megabytes", "1", "--value-bytes", "2000000"]
+    assert main(["moves", "--events", "join", *size]) == 1
+    assert "--value-bytes" in capsys.readouterr().err
 
 
 def test_help_shows_examples_that_parse(capsys: pytest.CaptureFixture[str]) -> None:
