@@ -48,8 +48,7 @@ LogMessage = MapRequest | MapReply | RaftMessage | ProposalRequest | ProposalRep
 
 _VOTER_HINTS_MAX: Final = 16
 _TIMED_OUT: Final = RequestRefused(
-    "ERR The change may have been made (no leader of the metadata log answered in time)",
-    is_unknown=True,
+    "TIMEOUT no leader of the metadata log answered in time", is_unknown=True
 )
 _OLD_LOG: Final = (
     "This data directory is an older copy, from a time when this node was the only voter. The node"

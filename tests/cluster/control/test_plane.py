@@ -10,7 +10,7 @@ from cluster.metadata.commands import AssignSlots, RemoveMember, SetConfigEpoch,
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
 from cluster.slots import SLOT_COUNT, SlotSet
-from tests.cluster.control.calm_world import CalmWorld, map_of
+from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.sim.cluster_world import SimulatedMachine
 
 
@@ -232,3 +232,11 @@ def test_a_voter_that_crashed_between_the_records_of_an_abort_drops_its_log() ->
     world.world.crash(voter, "kept")
     world.world.start(voter)
     assert voter.state.log.cluster is None
+
+
+def test_a_change_without_a_leader_times_out() -> None:
+    """meridian-ctl tells by the code that the change must not be repeated."""
+    world = formed()
+    for machine in world.machines[1:]:
+        world.world.crash(machine, "kept")
+    assert world.refused(world.machines[0], SetSetting("color", "red")).startswith("TIMEOUT ")
