@@ -8,6 +8,9 @@ That happens after directories were restored from older copies, in two ways:
   copies of an intact node. If the logs do not show that, a later comparison finds that these
   copies differ from the majority, and repairs them.
 
+Not every restore is detected, but each needs a restart. So a node that has missed the restart of
+another voter also saves a copy whose log can no longer be compared with the leader's.
+
 The node cannot keep such keys as a replica: a log from a discarded history could win an election.
 So they go to a subdirectory that only the operator reads and removes (docs/cluster.md).
 """
@@ -50,6 +53,11 @@ _CONTRADICTED: Final = (
     "This node has committed writes that the leaders of these slots lack: %s. Other nodes were"
     " restored from older copies, or have lost data. This node makes a safety copy before it"
     ' discards them. See "Diverged histories" in docs/cluster.md'
+)
+_UNPROVEN: Final = (
+    "This node may have writes that the leaders of these slots lack: %s. It makes a safety copy"
+    " before it discards them. You need that copy only if other nodes were restored from older"
+    " copies, or have lost data"
 )
 #: Each attempt blocks the server, and every waiting partition would make its own.
 _RETRY_S: Final = 5.0
@@ -122,7 +130,7 @@ class ContradictedCopies:
         ends = {number: (log.last_term, log.last, log.version) for number, log in logs.items()}
         if new := [n for n in contradicted if self._reported.get(n) != ends[n]]:
             self._reported |= {number: ends[number] for number in new}
-            logger.error(_CONTRADICTED, SlotSet.union(SlotSet(logs[n].slots) for n in new))
+            self._report([logs[number] for number in new])
         newest = self._newest
         if (
             newest is None
@@ -145,10 +153,17 @@ class ContradictedCopies:
         try:
             self.save()
         except SafetyCopyError as failure:
-            logger.error("Writes that the leaders lack cannot be discarded yet: %s", failure)
+            logger.error("Writes that the leaders may lack cannot be dropped yet: %s", failure)
         else:
             state.held_drops.clear()
             state.review()
+
+    def _report(self, logs: list[GroupLog]) -> None:
+        proven = {number for number, group in self._state.groups.items() if group.has_proof}
+        if slots := SlotSet.union(SlotSet(log.slots) for log in logs if log.group in proven):
+            logger.error(_CONTRADICTED, slots)
+        if slots := SlotSet.union(SlotSet(log.slots) for log in logs if log.group not in proven):
+            logger.warning(_UNPROVEN, slots)
 
     def _has_unsaved_differences(self, newest: _SafetyCopy, different: list[Group]) -> bool:
         """Returns whether the newest safety copy may lack the writes of a copy that differs.

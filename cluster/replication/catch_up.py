@@ -198,8 +198,11 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
     is_proven = (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
+    is_possible = _begins_after_applied_entries(probe, log) and state.has_missed_restart(group)
     # Later probes lack the proof once the leader has trimmed many more terms.
-    state.set_contradicted(group, not group.can_catch_up and (is_proven or group.is_contradicted))
+    is_contradicted = is_proven or is_possible or group.is_contradicted
+    state.set_contradicted(group, is_contradicted and not group.can_catch_up)
+    group.has_proof = group.is_contradicted and (is_proven or group.has_proof)
     if index is not None and group.can_catch_up and group.number not in state.installing:
         group.matched, group.next = link, index + 1
         if group.is_damaged:
@@ -228,6 +231,12 @@ def _lacks_applied_entries(probe: Probe, log: GroupLog) -> bool:
     if not earlier:
         return any(other < term for _, other in history)  # terms never decrease along a log
     return probe.last < log.applied or earlier[-1] != term
+
+
+def _begins_after_applied_entries(probe: Probe, log: GroupLog) -> bool:
+    """Whether the sender has forgotten the terms with which this copy could be compared."""
+    history = probe.history or probe.terms
+    return bool(log.term_at(log.applied)) and all(index > log.applied for index, _ in history)
 
 
 def take_log_tail(state: NodeState, link: Link, tail: LogTail) -> None:

@@ -207,6 +207,31 @@ def _first_keyspace(layout: Layout, group: Group) -> int:
     return _FIRST_KEYSPACE + zlib.crc32(name) % (_FIRST_KEYSPACE // 2)
 
 
+def note_starts(state: NodeState, layout: Layout) -> None:
+    """Updates `Group.starts` of the copies whose logs a leader has compared with its own."""
+    for group in state.copies.values():
+        if group.leader is not None and not _is_unlisted(state, group):
+            voters = group.quorum.voters
+            starts = tuple([layout.starts[name] for name in voters if name in layout.starts])
+            if starts != group.starts:
+                group.starts = starts
+                state.save(group)
+
+
+def mark_missed_moves(state: NodeState, layout: Layout, before: Layout | None) -> None:
+    """Asks for a safety copy if a partition has moved away unseen, and a voter has restarted.
+
+    That voter may run on an older copy of its directory. No leader will probe this node, so it
+    cannot find out whether it has the last copy of acknowledged writes.
+    """
+    for group in state.copies.values():
+        if before is not None and before.restores != layout.restores:
+            group.starts = ()  # an accepted restore has its own safety copy
+        has_missed_move = _is_unlisted(state, group) and state.name in group.configuration.voters
+        if has_missed_move and state.has_missed_restart(group):
+            state.set_contradicted(group, True)
+
+
 def drop_copies(state: NodeState, layout: Layout) -> None:
     """Gives up the copies that neither the map nor their group needs.
 

@@ -68,7 +68,14 @@ class Group:
     can_catch_up: bool = False
     """At the last probe, the leader's log continued the applied entries of this copy."""
     is_contradicted: bool = False
-    """A leader's log lacked committed entries of this copy, and no later one had them."""
+    """A leader's log lacked committed entries of this copy, and no later one had them.
+
+    Also set if another voter has restarted, and the logs can no longer be compared.
+    """
+    has_proof: bool = False
+    """A probe has shown to this process that the copy is contradicted."""
+    starts: tuple[int, ...] = ()
+    """The `Layout.starts` of the other voters when this copy last had a leader."""
     is_different: bool = False
     """A comparison found other records here than in the majority, and no safety copy has them."""
     snapshot_term: int = 0
@@ -120,7 +127,7 @@ class Group:
     def use_log(self, log: GroupLog, *, has_copy: bool) -> None:
         self.is_damaged &= log is self.log
         if self.has_copy and log is not self.log:  # without a copy, the marks are from the journal
-            self.is_contradicted = self.is_different = False
+            self.is_contradicted = self.has_proof = self.is_different = False
         self.log, self.has_copy = log, has_copy
         self.slots, self.next = SlotSet(log.slots), log.last + 1
         self.configure()

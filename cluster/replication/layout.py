@@ -51,6 +51,7 @@ class Layout:
         remote_nodes: the members that have remote copies.
         set_backs: how often the node's data directory was restored from an older copy.
         restores: the result of `digest_restores`.
+        starts: the nonce of the last recorded start of each other member that has one.
     """
 
     def __init__(self, cluster_map: ClusterMap, name: str) -> None:
@@ -62,6 +63,9 @@ class Layout:
         member = cluster_map.members.get(NodeId(name))
         self.set_backs = 0 if member is None else member.set_backs
         self.restores = digest_restores(cluster_map)
+        self.starts: dict[str, int] = {
+            node: it.start for node, it in cluster_map.members.items() if it.start and node != name
+        }
         self.own: list[MapPartition] = []
         self._children: dict[int, list[MapPartition]] = {}
         home = cluster_map.home_datacenter

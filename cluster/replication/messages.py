@@ -278,6 +278,8 @@ class JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     """As in `Group`. Also set while the group is in `NodeState.held_drops`."""
     is_different: bool = False
     """As in `Group`."""
+    starts: tuple[int, ...] = ()
+    """As in `Group`."""
 
 
 #: Nothing acknowledged can be missing, whatever happened to the machine since.

@@ -179,6 +179,7 @@ class Replicator:
         if layout.has_restored_others(state.layout):
             for group in state.copies.values():
                 state.save(group)  # or the next start would take the restore for a missed one
+        earlier = state.layout
         state.now, state.layout, self._adopted = now, layout, adopted
         for number, group in state.groups.items():
             if number in before and before[number] is layout.partitions.get(number):
@@ -192,6 +193,7 @@ class Replicator:
         for partition in layout.own:
             state.find(partition.number)
         state.attach_all()
+        copies.mark_missed_moves(state, layout, earlier)
         remote.freeze(state, layout)
         copies.create_copies(state, layout, adopted)
         self._find_peers(layout)
@@ -207,6 +209,7 @@ class Replicator:
     def _review(self, layout: Layout) -> None:
         state = self.state
         state.review_at, state.reviewed_at = float("inf"), state.now
+        copies.note_starts(state, layout)
         copies.drop_copies(state, layout)
         copies.repair_copies(state)
         copies.create_copies(state, layout, self._adopted)

@@ -177,6 +177,8 @@ class NodeState:
             if number in self.store.logs:
                 group.is_contradicted = record.is_contradicted
                 group.is_different = record.is_different
+                if record.restores == layout.restores:  # as in `mark_missed_moves`
+                    group.starts = record.starts
         # `set_backs` counts how often this node was restored from an older data directory. Check
         # it even without a record: that directory may be from before the node joined the group.
         group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)
@@ -284,7 +286,13 @@ class NodeState:
             self.layout.restores,
             group.is_contradicted or group.number in self.held_drops,
             group.is_different,
+            group.starts,
         )
+
+    def has_missed_restart(self, group: Group) -> bool:
+        """Whether another voter has restarted or left since this copy last had a leader."""
+        assert self.layout is not None
+        return any(start not in self.layout.starts.values() for start in group.starts)
 
     def set_contradicted(self, group: Group, is_contradicted: bool) -> None:
         if is_contradicted != group.is_contradicted:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -307,7 +308,43 @@ def test_a_node_that_was_down_saves_what_has_moved_to_restored_nodes(tmp_path: P
         wait_until(lambda: ctl(asked, *accept) == 0, 60, "the copy is accepted", pause_s=1)
         down.start()
         wait_until(lambda: any(down.directory.glob("safety-copy-*/CURRENT")), 60, "saved")
+    check_rescue(down, moved, tmp_path)
 
+
+@pytest.mark.extended
+def test_an_intact_node_saves_its_keys_after_an_undetected_restore(tmp_path: Path) -> None:
+    """Snapshots of running nodes have their last starts, so they are not refused."""
+    with cluster_of(tmp_path, 4, options=(*OPTIONS, "--cluster-node-timeout", "3000")) as nodes:
+        join(*nodes)
+        down, *restored = nodes
+        asked = restored[0]
+        wait_settled(asked, 0)
+        down_id, moved = document(down)["node"], voting_slots(down)
+        write_all(asked, "1")
+        for number, node in enumerate(restored):
+            assert node.server is not None
+            node.server.process.send_signal(signal.SIGSTOP)
+            without_socket = shutil.ignore_patterns(Path(node.socket_path).name)
+            shutil.copytree(node.directory, tmp_path / f"backup{number}", ignore=without_socket)
+            node.server.process.send_signal(signal.SIGCONT)
+            wait_healthy(nodes)
+        write_all(asked, "2")
+        for node in nodes:
+            node.kill()
+        for number, node in enumerate(restored):
+            shutil.rmtree(node.directory)
+            shutil.move(tmp_path / f"backup{number}", node.directory)
+            node.start()
+        wait_until(lambda: ctl(asked, "drain", down_id) == 0, 60, "it drains", pause_s=1)
+        wait_until(lambda: not voting_slots(asked, down_id), 120, "all has moved", pause_s=1)
+        wait_until(lambda: set(read_all(asked)) == {b"1"}, 60, "the older values are served")
+        down.start()
+        wait_until(lambda: any(down.directory.glob("safety-copy-*/CURRENT")), 60, "saved")
+    check_rescue(down, moved, tmp_path)
+
+
+def check_rescue(down: ClusterProcess, moved: SlotSet, tmp_path: Path) -> None:
+    """Checks that the only safety copy of a node has the value 2 for all moved keys."""
     (copy,) = down.directory.glob("safety-copy-*")
     shutil.copytree(copy, tmp_path / "rescue" / "n0")
     with cluster_of(tmp_path / "rescue", 1, options=("--cluster-name", "rescue")) as (rescue,):
