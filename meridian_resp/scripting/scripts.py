@@ -183,6 +183,8 @@ class Scripts:
         self.running: Run | None = None
         #: A script was abandoned. Later ones must not delay the stop either.
         self._is_stopping = False
+        #: A stop was requested. A script is abandoned when it reaches `busy-reply-threshold`.
+        self._is_stop_wanted = False
         #: When the code of a library must have ended; None unless one is being loaded.
         self._load_until_s: float | None = None
         self.call = caller.call
@@ -416,9 +418,10 @@ class Scripts:
             return None  # the hook also fires while a script is being compiled
         if run.has_written and (refusal := self._context.keyspace.limit_transaction()):
             return refusal.encode()
-        if self._is_stopping:
+        is_due = self._monotonic() >= run.serve_at_s
+        if self._is_stopping or (is_due and self._is_stop_wanted):
             self.abandon()
-        if self._is_stopping or self._monotonic() < run.serve_at_s:
+        if self._is_stopping or not is_due:
             return run.end
         if not run.is_busy:
             run.is_busy = True
@@ -447,6 +450,7 @@ class Scripts:
         self._caller.allows_all = is_allowed
 
     def abandon(self) -> None:
+        self._is_stop_wanted = True
         if self.running is not None:
             if self.running.has_written or self.running.is_queued:
                 self._context.keyspace.abandon_tick(

@@ -54,7 +54,10 @@ class ScriptPort(Protocol):
         """Lets scripts call every command (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def abandon(self) -> None:
-        """Ends the running script for a stop. Undoes its writes and those of its transaction."""
+        """Ends the running script for a stop. Undoes its writes and those of its transaction.
+
+        If none is running, ends the next one that reaches `busy-reply-threshold`.
+        """
 
 
 class FunctionPort(Protocol):

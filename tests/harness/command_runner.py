@@ -38,6 +38,8 @@ class NoScripts:
 
     is_running = False
 
+    def abandon(self) -> None: ...
+
 
 class RunnerServer:
     """The part of the server that data commands ask for."""

@@ -147,9 +147,9 @@ def shutdown(context: Context, arguments: list[bytes]) -> Outcome:
         if len(words) > 1:
             raise CommandError(SYNTAX)
         raise CommandError("ERR No shutdown in progress.")
-    if context.server.scripts.is_running:
-        if b"NOSAVE" not in words:
-            raise CommandError(context.server.scripts.busy_error)
+    if b"NOSAVE" in words:
         context.server.scripts.abandon()
+    elif context.server.scripts.is_running:
+        raise CommandError(context.server.scripts.busy_error)
     context.server.shutdown()
     return Later(lambda: context.server.sleep(math.inf), is_wait=True)

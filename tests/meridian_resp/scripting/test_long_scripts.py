@@ -510,6 +510,22 @@ def test_shutdown_also_ends_the_long_scripts_that_follow() -> None:
     assert server.ask(server.connect(), "EXISTS a") == b":0\r\n"
 
 
+def test_shutdown_ends_a_long_script_that_starts_after_it() -> None:
+    server = BusyServer()
+    script = request("EVAL", "redis.call('incr', 'a') for i = 1, 1e6 do end return 1", "0")
+    server.ask(server.other, "SHUTDOWN NOSAVE")
+    assert b"the server is stopping" in server.ask(server.author, script)
+    assert server.ask(server.connect(), "EXISTS a") == b":0\r\n"
+
+
+def test_shutdown_spares_later_scripts_below_the_busy_threshold() -> None:
+    """A cluster node still serves clients while it transfers its leaderships."""
+    server = BusyServer()
+    server.ask(server.other, "CONFIG SET busy-reply-threshold 1000000000", "SHUTDOWN NOSAVE")
+    script = request("EVAL", "for i = 1, 1e4 do end return redis.call('incr', 'a')", "0")
+    assert server.ask(server.author, script) == b":1\r\n"
+
+
 def test_an_endless_function_is_shown_and_killed() -> None:
     server = BusyServer()
     code = "#!lua name=a\nredis.register_function('f', function(keys) while keys[1] do end end)"
