@@ -30,6 +30,7 @@ from cluster.metadata.values import (
     ClusterMap,
     MapMember,
     MapPartition,
+    MemberState,
     Placements,
     leader_in,
     leading_datacenter,
@@ -339,7 +340,10 @@ def predecessor(current: ClusterMap, node: NodeId) -> MapMember | None:
     ]
     by_name = [m for m in others if new.name and m.name == new.name]
     by_address = [m for m in others if m.endpoint == new.endpoint]
-    for old in by_name + by_address if len(by_name) == 1 else by_address:
+    # A member that is already being replaced must not hide its successor.
+    staying = [m for m in by_name if m.state is not MemberState.LEAVING]
+    by_address.sort(key=lambda m: not m.is_taking)
+    for old in by_address if len(staying) > 1 else (staying or by_name) + by_address:
         is_due = not (old.is_taking and current.partitions_with(node))
         if new.is_taking and is_due and current.partitions_with(old.node):
             return old

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from attrs import evolve
+from msgspec.structs import replace
 
 from cluster import requests as r
 from cluster.identity import NodeId
@@ -11,6 +12,7 @@ from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import (
     AddMember,
     MoveSlots,
+    ReplaceMember,
     SetCopies,
     SetHome,
     SetMemberState,
@@ -21,7 +23,7 @@ from cluster.metadata.values import MemberState
 from cluster.metadata.views import SlotView
 from cluster.options import ControlOptions
 from cluster.overview import Overview
-from cluster.placement.planning import make_cluster_plan
+from cluster.placement.planning import make_cluster_plan, predecessor, replacement
 from cluster.reports import DiskReport, NodeReport, PartitionReport
 from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
@@ -369,3 +371,18 @@ def test_a_common_name_or_that_of_a_live_node_replaces_nothing(names: str, is_do
     world.run(60.0)
     assert [m.state for m in map_of(first).members.values()] == [MemberState.ACTIVE] * 4
     assert map_of(first).partitions_with(new.state.own_id)
+
+
+@pytest.mark.parametrize("name", ["", "db3"], ids=["by address", "by name"])
+def test_a_node_that_loses_its_disk_during_a_replacement_is_replaced_too(name: str) -> None:
+    first, second, third = (
+        replace(member(number if name else 2), node=node_id(number), name=name)
+        for number in (2, 3, 4)
+    )
+    current = run(first_map(3), UpdateMember(first), AddMember(second))
+    current = run(current, ReplaceMember(first.node, second.node), AddMember(third))
+    swap = ReplaceMember(second.node, third.node)
+    assert replacement(current, {node_id(0), node_id(1), third.node}) == swap
+    current = run(current, swap)
+    assert predecessor(current, third.node)
+    assert not predecessor(finish_moves(current), third.node)
