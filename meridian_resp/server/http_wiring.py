@@ -11,7 +11,7 @@ import trio
 
 from cluster.identity import Endpoint
 from cluster.overview import own_datacenters
-from cluster.placement.planning import predecessor
+from cluster.placement.planning import live_members, predecessor
 from cluster.transport.network import listen_failure
 from meridian_resp.commands.cluster.meridian_documents import unserved, why_no_map
 from meridian_resp.commands.cluster.meridian_values import JsonObject
@@ -156,11 +156,16 @@ class Readiness:
         if status.leaderless and (is_early or len(status.leaderless) == status.partitions):
             return [f"{len(status.leaderless)} partitions have no leader yet"]
         own_id = node.cluster.own_id
-        if old := predecessor(replicas.map, own_id):
-            return [
-                f"this node has the name or the address of {old.label}, but not yet its copies. "
-                "Without auto-rebalance, run meridian-ctl replace"
-            ]
+        local, members = {own_id}, replicas.map.members
+        if node.settings.workers:  # a probe asks only one worker, but all have lost the disk
+            live = live_members(replicas.map, node.cluster.members()).intersection(members)
+            local |= {it for it in live if members[it].machine == members[own_id].machine}
+        for new in sorted(local):
+            if old := predecessor(replicas.map, new):
+                return [
+                    f"this server has the name or the address of {old.label}, but not yet its "
+                    "copies. Without auto-rebalance, run meridian-ctl replace"
+                ]
         own = {number for number, it in replicas.map.partitions.items() if own_id in it.voters}
         following = {number for number, it in replicas.core.groups.items() if it.follows}
         if lagging := own.difference(following, replicas.served, status.leaderless):

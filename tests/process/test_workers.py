@@ -9,6 +9,7 @@ import shutil
 import signal
 import socket
 import threading
+import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -667,3 +668,37 @@ def test_three_machines_survive_the_loss_of_one(tmp_path: Path) -> None:
         mains[2].stop(signal.SIGKILL)
         wait_until(lambda: _answers(client, "KEYS", "*"), 60, "new leaders")
         servers[1].check_keys()
+
+
+@pytest.mark.extended
+def test_a_machine_that_lost_its_disk_is_ready_when_all_workers_are(tmp_path: Path) -> None:
+    first, second, lost, new = (Server(tmp_path / name) for name in "abcd")
+    seeds = ("--seeds", *(f"127.0.0.1:{server.port - 1}" for server in (first, second, lost)))
+    options = (*seeds, "--auto-rebalance", "no")
+
+    def readiness() -> str:
+        try:
+            reply = urllib.request.urlopen(f"http://127.0.0.1:{new.port + 1}/readyz")
+        except urllib.error.HTTPError as error:
+            reply = error
+        with reply:
+            return str(reply.read().decode())
+
+    def replace(worker: int) -> None:
+        with new.client(worker) as client:
+            nodes = json.loads(client.execute_command("MERIDIAN", "NODES"))
+        ids = {node["client_port"] - 10 * worker: node["node"] for node in nodes}
+        command = ["replace", ids[lost.port], ids[new.port], "--wait"]
+        assert ctl(["--server", f"127.0.0.1:{first.port}", *command]) == 0
+
+    with ExitStack() as stack:
+        with lost.started(2, "--machine", "c", *options):
+            lost.wait_logged("it needs 3 machines")
+            stack.enter_context(first.started(1, "--machine", "a", *options))
+            stack.enter_context(second.running(1, "--machine", "b", *options))
+            lost.wait_logged("Ready. Connect with")
+        stack.enter_context(new.running(2, "--machine", "c", *options))
+        replace(1)
+        wait_until(lambda: "c-worker-2" in readiness(), 15, "it waits for the second worker")
+        replace(2)
+        wait_until(lambda: readiness() == "ok\n", 30, "it is ready")
