@@ -164,7 +164,7 @@ class Readiness:
             if old := predecessor(replicas.map, new):
                 return [
                     f"this server has the name or the address of {old.label}, but not yet its "
-                    "copies. Without auto-rebalance, run meridian-ctl replace"
+                    'copies. If that lasts, see "Lost disks" in docs/cluster.md'
                 ]
         own = {number for number, it in replicas.map.partitions.items() if own_id in it.voters}
         following = {number for number, it in replicas.core.groups.items() if it.follows}
