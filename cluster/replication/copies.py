@@ -225,10 +225,12 @@ def mark_missed_moves(state: NodeState, layout: Layout, before: Layout | None) -
     cannot find out whether it has the last copy of acknowledged writes.
     """
     for group in state.copies.values():
-        if before is not None and before.restores != layout.restores:
-            group.starts = ()  # an accepted restore has its own safety copy
-        has_missed_move = _is_unlisted(state, group) and state.name in group.configuration.voters
-        if has_missed_move and state.has_missed_restart(group):
+        if not _is_unlisted(state, group) or state.name not in group.configuration.voters:
+            continue
+        known = before or state.records.get(group.number)
+        if known is not None and layout.restores not in (0, known.restores):
+            group.starts = ()  # `save_moved_partitions` has just saved this copy
+        elif state.has_missed_restart(group):
             state.set_contradicted(group, True)
 
 

@@ -177,8 +177,7 @@ class NodeState:
             if number in self.store.logs:
                 group.is_contradicted = record.is_contradicted
                 group.is_different = record.is_different
-                if record.restores == layout.restores:  # as in `mark_missed_moves`
-                    group.starts = record.starts
+                group.starts = record.starts
         # `set_backs` counts how often this node was restored from an older data directory. Check
         # it even without a record: that directory may be from before the node joined the group.
         group.is_recovering |= layout.set_backs > (record.set_backs if record else 0)

@@ -119,6 +119,36 @@ async def test_an_accepted_restore_leads_to_one_safety_copy(
     assert await saved_keys(servers) == [LOST]
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_an_accepted_restore_does_not_hide_a_later_move(
+    is_killed: bool, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = await lose_writes(servers, is_killed=is_killed)
+    accept(maps, 4)
+    await follow(servers, maps)
+    if is_killed:
+        servers.isolate(3)
+        await servers.start(3)
+    await move_from_server_3(servers, maps, 1, 2)
+    assert await saved_keys(servers) == [LOST]
+
+
+async def test_the_departure_of_a_restored_member_does_not_hide_a_move(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(5) as servers:
+        servers.kill(5)
+        maps = Maps.starting_with(servers.map)
+        accept(maps, 5)
+        await follow(servers, maps)
+        maps = await lose_writes(servers)
+        maps.change(members={n: it for n, it in maps.newest.members.items() if n != node_id(5)})
+        await move_from_server_3(servers, maps, 1, 2)
+        await servers.start(3)
+        await follow(servers, maps)
+        assert await saved_keys(servers) == [LOST]
+
+
 async def test_the_keys_stay_across_restarts_until_they_are_saved(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
