@@ -8,8 +8,8 @@ That happens after directories were restored from older copies, in two ways:
   copies of an intact node. If the logs do not show that, a later comparison finds that these
   copies differ from the majority, and repairs them.
 
-Not every restore is detected, but each needs a restart. So a node that has missed the restart of
-another voter also saves a copy whose log can no longer be compared with the leader's.
+Not every restore is detected, so a node also saves a copy whose log can no longer be compared with
+the leader's. After a move, it does so only if another voter has restarted: a restore needs that.
 
 The node cannot keep such keys as a replica: a log from a discarded history could win an election.
 So they go to a subdirectory that only the operator reads and removes (docs/cluster.md).

@@ -198,7 +198,10 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         index = None  # the leader may continue another remainder with the same index
     group.can_catch_up = index is not None and index >= log.applied
     is_proven = (fork is not None and fork <= log.applied) or _lacks_applied_entries(probe, log)
-    is_possible = _begins_after_applied_entries(probe, log) and state.has_missed_restart(group)
+    # The probe can arrive before the map that shows a restart. Only probes of earlier builds need
+    # that evidence: they have no history, so every trim would cause a safety copy.
+    is_suspect = bool(probe.history) or state.has_missed_restart(group)
+    is_possible = is_suspect and _begins_after_applied_entries(probe, log)
     # Later probes lack the proof once the leader has trimmed many more terms.
     is_contradicted = is_proven or is_possible or group.is_contradicted
     state.set_contradicted(group, is_contradicted and not group.can_catch_up)

@@ -70,7 +70,7 @@ class Group:
     is_contradicted: bool = False
     """A leader's log lacked committed entries of this copy, and no later one had them.
 
-    Also set if another voter has restarted, and the logs can no longer be compared.
+    Also set if another voter may have been restored, and the logs can no longer be compared.
     """
     has_proof: bool = False
     """A probe has shown to this process that the copy is contradicted."""

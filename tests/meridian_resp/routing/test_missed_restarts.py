@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
+from cluster.replication.messages import Probe
 from cluster.transfers import RECLAIM_AFTER_S
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
@@ -203,20 +204,37 @@ async def test_a_node_that_took_part_in_the_move_saves_nothing(
     assert not keys_of(servers[3].engine)
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
-async def test_a_leader_that_has_forgotten_the_terms_is_trusted_only_without_a_restart(
-    is_restored: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_map_late", [False, True])
+async def test_writes_are_saved_if_the_leader_has_forgotten_their_terms(
+    is_map_late: bool,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.setattr("storage.group_log.TRIMMED_TERMS_MAX", 1)
     async with joined(4, replication_backlog_mb=0) as servers:
-        if is_restored:
-            await lose_writes(servers)
-        else:
-            await started(servers)
-            servers.kill(3)
+        maps = await lose_writes(servers)
         for _ in range(4):
-            await trim_logs(autojump_clock, servers)  # the map does not record these restarts
-        await servers.start(3)
+            await trim_logs(autojump_clock, servers)
+        await servers.start(3, is_confirmed=False)
+        servers[3].cluster.set_map(maps.all[1] if is_map_late else maps.newest)
         await servers.settle()
         assert keys_of(servers[3].engine) == set(LATER)
-        assert await saved_keys(servers) == [LOST] * is_restored
+        assert await saved_keys(servers) == [LOST]
+        assert "has committed writes" not in caplog.text, "the node has no proof"
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+async def test_an_earlier_build_that_has_trimmed_its_log_is_trusted_only_without_a_restart(
+    has_restarted: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cluster.replication.catch_up.Probe", lambda *fields: Probe(*fields[:5]))
+    async with joined(4, replication_backlog_mb=0) as servers:
+        maps = await started(servers)
+        servers.kill(3)
+        await trim_logs(autojump_clock, servers)  # the map does not record these restarts
+        if has_restarted:
+            await record_starts(servers, maps, 1)
+        await servers.start(3)
+        await servers.settle()
+        assert len(await saved_keys(servers)) == has_restarted
