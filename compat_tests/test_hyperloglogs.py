@@ -17,6 +17,12 @@ def test_sparse_and_dense_strings_are_equal(both2: Both) -> None:
         assert abs(both2.do("PFCOUNT", count) - count) <= count // 30
 
 
+def test_single_elements_give_the_same_replies_and_strings(both2: Both) -> None:
+    for first in range(0, 3000, 100):  # each element comes twice, and the string becomes dense
+        both2.pipeline(*[("PFADD", "a", number) for number in range(first, first + 200)])
+        both2.do("GET", "a")
+
+
 def test_unions_of_sparse_and_dense_strings_are_equal(both2: Both) -> None:
     counts = (30_000, 1, 1000, 5000, 100)
     for count in counts:

@@ -11,6 +11,7 @@ from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply, integer
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.strings.registers import (
+    EMPTY,
     REGISTERS,
     add,
     decode,
@@ -38,11 +39,10 @@ _COUNT_NOTES: Final = "RW only for compatibility: the command writes nothing"
 def pfadd(context: Context, arguments: list[bytes]) -> Reply:
     """PFADD key [element ...]."""
     old, _ = string_with_expiry(context.database, arguments[1])
-    registers = bytearray(REGISTERS) if old is None else decode(old)
-    if not add(registers, arguments[2:]) and old is not None:
+    new = add(EMPTY if old is None else old, arguments[2:])
+    if new is old:
         return ZERO
-    was_dense = old is not None and is_dense(old)
-    _store(context, arguments[1], encode(registers, must_be_dense=was_dense))
+    _store(context, arguments[1], new)
     return ONE
 
 

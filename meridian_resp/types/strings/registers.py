@@ -14,7 +14,9 @@ import math
 import re
 import string
 import struct
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Final
 
 from meridian_resp.errors import CommandError
@@ -28,6 +30,7 @@ CORRUPTED: Final = "INVALIDOBJ Corrupted HLL object detected"
 
 _DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
 _NO_COUNT: Final = bytes(10) + b"\x80"
+EMPTY: Final = _SPARSE + _NO_COUNT + b"\x7f\xff"
 _HEADER_BYTES: Final = 16
 _DENSE_BYTES: Final = _HEADER_BYTES + REGISTERS * 6 // 8
 _RANK_BITS: Final = 64 - INDEX_BITS
@@ -40,6 +43,11 @@ _SHORT_RUNS: Final = {
     **{code: bytes(code + 1) for code in range(0x40)},
     **{0x80 | code: bytes([code // 4 + 1]) * (code % 4 + 1) for code in range(0x80)},
 }
+_RUN_LENGTHS: Final = bytes(len(_SHORT_RUNS.get(code, b"")) for code in range(256))
+#: The two highest bits of each byte; 1 begins a long code.
+_CODE_KINDS: Final = bytes(code >> 6 for code in range(256))
+#: For more elements, it can be faster to decode and encode all registers.
+_PATCHES_MAX: Final = 4
 _LONG_CODE: Final = re.compile(rb"([\x40-\x7f].?)", re.DOTALL)
 _RUNS: Final = re.compile(rb"(\0+|(.)\2{0,3})", re.DOTALL)
 _HIGH_BITS: Final = int.from_bytes(b"\x80" * REGISTERS)
@@ -65,38 +73,29 @@ def decode(value: bytes) -> bytearray:
         # first, so the input and the result are reversed.
         digits = binascii.b2a_base64(body[::-1], newline=False)
         return bytearray(digits.translate(_FROM_BASE64)[::-1])
-    if len(body) > 2 * REGISTERS:
-        raise CommandError(CORRUPTED)
-    registers = bytearray()
-    for at, codes in enumerate(_LONG_CODE.split(body)):
-        if at % 2 == 0:
-            registers += b"".join(map(_SHORT_RUNS.__getitem__, codes))
-        elif len(codes) == 2 and len(registers) < REGISTERS:
-            registers += bytes(int.from_bytes(codes) - 0x4000 + 1)
-        else:
-            raise CommandError(CORRUPTED)
+    registers = _decode_runs(body)
     if len(registers) != REGISTERS:
         raise CommandError(CORRUPTED)
     return registers
 
 
 def encode(registers: bytearray, *, must_be_dense: bool) -> bytes:
-    sparse = None if must_be_dense else _encode_sparse(registers)
-    if sparse is not None:
-        return sparse
+    runs = None if must_be_dense else _encode_runs(registers)
+    if runs is not None and _HEADER_BYTES + len(runs) <= SPARSE_BYTES_MAX:
+        return _SPARSE + _NO_COUNT + runs
     return _DENSE + _NO_COUNT + binascii.a2b_base64(registers[::-1].translate(_TO_BASE64))[::-1]
 
 
-def add(registers: bytearray, elements: list[bytes]) -> bool:
-    """Adds elements to the registers; returns whether a register has changed."""
-    has_changed = False
-    for element in elements:
-        rest, index = divmod(_murmur_hash(element), REGISTERS)
-        rank = (rest & -rest).bit_length() or _RANK_BITS + 1
-        if rank > registers[index]:
-            registers[index] = rank
-            has_changed = True
-    return has_changed
+def add(value: bytes, elements: list[bytes]) -> bytes:
+    """Returns a HyperLogLog with more elements; the same object if no register changes.
+
+    Raises CommandError if the string is invalid.
+    """
+    if 0 < len(elements) <= _PATCHES_MAX:
+        for index, rank in map(_locate, elements):
+            value = (_patch_dense if is_dense(value) else _patch_sparse)(value, index, rank)
+        return value
+    return _rebuild(value, map(_locate, elements))
 
 
 def union(sources: Iterable[bytearray]) -> bytearray:
@@ -130,9 +129,83 @@ def estimate(registers: bytearray) -> int:
     return int(min(count + 0.5, 2**63 - 1))
 
 
-def _encode_sparse(registers: bytearray) -> bytes | None:
-    """Returns None if the registers need the dense encoding."""
-    value = bytearray(_SPARSE + _NO_COUNT)
+def _locate(element: bytes) -> tuple[int, int]:
+    """Returns the index of an element's register, and its rank."""
+    rest, index = divmod(_murmur_hash(element), REGISTERS)
+    return index, (rest & -rest).bit_length() or _RANK_BITS + 1
+
+
+def _rebuild(value: bytes, ranks: Iterable[tuple[int, int]]) -> bytes:
+    registers, has_changed = decode(value), False
+    for index, rank in ranks:
+        if rank > registers[index]:
+            registers[index], has_changed = rank, True
+    return encode(registers, must_be_dense=is_dense(value)) if has_changed else value
+
+
+def _patch_dense(value: bytes, index: int, rank: int) -> bytes:
+    """Raises one register. Three bytes contain four whole registers."""
+    at, shift = _HEADER_BYTES + index // 4 * 3, index % 4 * 6
+    word = int.from_bytes(value[at : at + 3], "little")
+    increase = rank - (word >> shift & 0x3F)
+    if increase <= 0:
+        return value
+    patch = (word + (increase << shift)).to_bytes(3, "little")
+    return b"".join((_DENSE, _NO_COUNT, value[_HEADER_BYTES:at], patch, value[at + 3 :]))
+
+
+def _patch_sparse(value: bytes, index: int, rank: int) -> bytes:
+    """Raises one register, and encodes only its run and the two adjacent ones again."""
+    if len(value) > SPARSE_BYTES_MAX:
+        return _rebuild(value, [(index, rank)])
+    body = value[_HEADER_BYTES:]
+    starts = _find_starts(body)
+    first = bisect_right(starts, max(index - 1, 0)) - 1
+    end = bisect_right(starts, starts[bisect_left(starts, min(index + 2, REGISTERS))]) - 1
+    registers, at = _decode_runs(body[first:end]), index - starts[first]
+    if rank <= registers[at]:
+        return value
+    registers[at] = rank
+    runs = _encode_runs(registers)
+    if runs is None or len(value) + len(runs) - (end - first) > SPARSE_BYTES_MAX:
+        return _rebuild(value, [(index, rank)])
+    return b"".join((_SPARSE, _NO_COUNT, body[:first], runs, body[end:]))
+
+
+def _find_starts(body: bytes) -> list[int]:
+    """Returns the number of registers before each byte of the runs, and before their end.
+
+    The registers of a long code count for its first byte. Raises CommandError for invalid runs.
+    """
+    lengths = list(body.translate(_RUN_LENGTHS))
+    kinds = body.translate(_CODE_KINDS)
+    at = kinds.find(1)
+    while 0 <= at < len(body) - 1:
+        lengths[at], lengths[at + 1] = (body[at] - 0x40 << 8 | body[at + 1]) + 1, 0
+        at = kinds.find(1, at + 2)
+    starts = list(accumulate(lengths, initial=0))
+    if at >= 0 or starts[-1] != REGISTERS:
+        raise CommandError(CORRUPTED)
+    return starts
+
+
+def _decode_runs(body: bytes) -> bytearray:
+    if len(body) > 2 * REGISTERS:
+        raise CommandError(CORRUPTED)
+    registers = bytearray()
+    for at, codes in enumerate(_LONG_CODE.split(body)):
+        if at % 2 == 0:
+            registers += b"".join(map(_SHORT_RUNS.__getitem__, codes))
+        elif len(codes) == 2 and len(registers) < REGISTERS:
+            registers += bytes(int.from_bytes(codes) - 0x4000 + 1)
+        else:
+            raise CommandError(CORRUPTED)
+    return registers
+
+
+def _encode_runs(registers: bytearray) -> bytes | None:
+    """Returns None if a rank needs the dense encoding."""
+    value = bytearray()
     for run, _ in _RUNS.findall(registers):
         rank, more = run[0], len(run) - 1
         if rank > _SPARSE_RANK_MAX:
@@ -143,7 +216,7 @@ def _encode_sparse(registers: bytearray) -> bytes | None:
             value.append(more)
         else:
             value += (0x4000 | more).to_bytes(2)
-    return bytes(value) if len(value) <= SPARSE_BYTES_MAX else None
+    return bytes(value)
 
 
 def _sigma(share: float) -> float:
