@@ -177,6 +177,9 @@ def watch(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def unwatch(context: Context, arguments: list[bytes]) -> Reply:
     """UNWATCH."""
+    session = context.session
+    if session.watched or session.watch_requests or session.watch_dirty:
+        context.note_connection_change()
     _unwatch(context)
     return OK
 

@@ -59,4 +59,5 @@ def monitor(context: Context, arguments: list[bytes]) -> Reply:
     if context.session.is_monitor:
         return b""  # not answered again, as in Redis
     context.server.add_monitor(context.session)
+    context.note_connection_change()
     return OK

@@ -154,12 +154,13 @@ async def test_an_undone_tick_closes_a_connection_that_has_just_changed(
 
 
 @pytest.mark.parametrize(
-    ("begin", "end"), [("MULTI", "DISCARD"), ("CLIENT REPLY OFF", "CLIENT REPLY ON")]
+    ("begin", "end"),
+    [("MULTI", "DISCARD"), ("CLIENT REPLY OFF", "CLIENT REPLY ON"), (f"WATCH {A}", "UNWATCH")],
 )
 async def test_an_undone_tick_closes_a_connection_that_has_just_left_a_mode(
     servers: JoinedServers, autojump_clock: Clock, begin: str, end: str
 ) -> None:
-    """The client would expect QUEUED, or no reply, for its next commands."""
+    """The client would expect QUEUED or no reply for its next commands, or rely on its watches."""
     client = servers.connect(1)
     client.send(begin)
     await trio.sleep(1)
@@ -169,14 +170,26 @@ async def test_an_undone_tick_closes_a_connection_that_has_just_left_a_mode(
     assert client.socket.is_closed
 
 
-async def test_an_undone_tick_does_not_close_a_connection_for_select(
+async def test_an_undone_tick_closes_a_new_monitor(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    """A cluster has only one database, so SELECT changes nothing."""
+    """After the error, the client would take the lines of MONITOR for its next replies."""
     client = servers.connect(1)
     await client.ask("PING")
     servers[1].node.keyspace.abandon_tick("ERR undone")
-    assert await client.pipeline("SELECT 0", f"SET {A} 1") == ["ERR undone"] * 2
+    assert await client.pipeline(f"SET {A} 1", "MONITOR") == ["ERR undone"] * 2
+    assert client.socket.is_closed
+
+
+@pytest.mark.parametrize("command", ["SELECT 0", "UNWATCH"])
+async def test_an_undone_tick_does_not_close_a_connection_that_is_unchanged(
+    servers: JoinedServers, autojump_clock: Clock, command: str
+) -> None:
+    """A cluster has only one database, and this client watches nothing."""
+    client = servers.connect(1)
+    await client.ask("PING")
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    assert await client.pipeline(command, f"SET {A} 1") == ["ERR undone"] * 2
     assert not client.socket.is_closed
 
 
