@@ -62,6 +62,10 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
         return
     if link.probes.get(match.group) != match.tick:
         return  # the answer to an earlier probe
+    if match.is_blocked:
+        link.blocked.add(match.group)
+    else:
+        link.blocked.discard(match.group)
     if match.index is None or not group.log.start <= match.index <= group.log.last:
         link.awaits_snapshot.add(match.group)
         link.start_probe(match.group)
@@ -216,9 +220,10 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         index, group.next = None, log.last + 1
         state.needing[group] = None
         state.wake_background()
+    is_blocked = group.blocked_term == group.term
     # Reply only when the term is durable. Otherwise, after a power loss, this node could follow
     # the previous leader again.
-    state.send_after_save(link, Match(group.number, group.term, probe.tick, index))
+    state.send_after_save(link, Match(group.number, group.term, probe.tick, index, is_blocked))
 
 
 def _lacks_applied_entries(probe: Probe, log: GroupLog) -> bool:

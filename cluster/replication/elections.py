@@ -278,6 +278,8 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
         raise CorruptionError("", None, "a node cannot lead so many partitions")
     link.is_declining, link.is_refusing = message.is_declining, message.is_refusing
     link.is_short, link.is_last_resort = message.is_short, message.is_last_resort
+    link.led.difference_update(lost)
+    link.led.update(led)
     for number, term in message.led:
         state.learn_leader(number, term, link.peer)
         if state.leaders[number] != (term, link.peer):

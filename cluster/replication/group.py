@@ -80,6 +80,8 @@ class Group:
     """A comparison found other records here than in the majority, and no safety copy has them."""
     snapshot_term: int = 0
     """The term of the leader whose snapshot this process has last installed."""
+    blocked_term: int = 0
+    """The term of the leader whose last snapshot lacked a split that this node has."""
     matched: Link | None = None
     """Catch-up entries (log tails) are accepted from this link."""
     follows: Link | None = None

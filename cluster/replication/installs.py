@@ -67,7 +67,7 @@ def has_room(state: NodeState, need: Need, waiting: Collection[Need]) -> bool:
 
 
 def is_usable(state: NodeState, need: Need, snapshot: GroupState) -> bool:
-    """Whether a received snapshot is worth keeping.
+    """Whether a received snapshot is worth keeping. Updates `Group.blocked_term`.
 
     Raises:
         CorruptionError: the snapshot is not from a correct leader of the group.
@@ -79,6 +79,7 @@ def is_usable(state: NodeState, need: Need, snapshot: GroupState) -> bool:
     is_same = partition and partition.slots & slots and snapshot.cluster == state.layout.cluster
     if not is_same or snapshot.terms[-1][1] > need.term:
         raise CorruptionError("", None, f"this is not a snapshot of partition {group.number}")
+    group.blocked_term = need.term if _lacks_split(state, group, slots) else 0
     return _is_current(state, need, snapshot) and not _is_held_up(state, group, slots)
 
 
@@ -86,13 +87,20 @@ def _is_current(state: NodeState, need: Need, snapshot: GroupState) -> bool:
     group, slots = need.group, SlotSet(snapshot.slots)
     if group not in state.needing or group.term != need.term:
         return False  # it may have caught up from the log
-    if group.has_copy and slots & group.slots != slots:
-        return False  # the copy has applied a split meanwhile
+    if _lacks_split(state, group, slots):
+        return False
     state.append_received()
     if _keeps_log(group, snapshot):
         # Otherwise the snapshot has arrived before the commit index.
         return snapshot.applied <= group.log.applied and slots == group.slots
-    return all(other.number <= group.number for other in _overlapping(state, slots))
+    return True
+
+
+def _lacks_split(state: NodeState, group: Group, slots: SlotSet) -> bool:
+    """Whether a snapshot has slots that this node has already split off the group."""
+    if group.has_copy and slots - group.slots:
+        return True
+    return any(other.number > group.number for other in _overlapping(state, slots))
 
 
 def begin_install(

@@ -26,6 +26,8 @@ class Link:
     """The peer refuses writes."""
     is_last_resort: bool = False
     """The peer declines only because its snapshots have failed, so it could lead."""
+    led: set[int] = attrs.field(factory=set)
+    """The groups that the peer leads. `Leaders` may still name a peer that has restarted."""
 
     busy_at: float = float("-inf")
     """When the peer last sent a keepalive: in a long tick, or while receiving a long message."""
@@ -72,6 +74,8 @@ class Link:
     probed_at: dict[int, float] = attrs.field(factory=dict)
     is_probe_due: bool = False
     awaits_snapshot: set[int] = attrs.field(factory=set)
+    blocked: set[int] = attrs.field(factory=set)
+    """Groups whose last `Match` in this node's current term had `is_blocked`."""
     tails: dict[int, int] = attrs.field(factory=dict)
     """The next index to send."""
     tail_tick: int = 0

@@ -102,6 +102,8 @@ class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
     term: Term
     tick: Index
     index: int | None
+    is_blocked: bool = False
+    """The sender has a split that this leader's last snapshot lacked. Older builds skip this."""
 
 
 class TakeOver(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):

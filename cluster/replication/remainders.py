@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from cluster.raft.quorum import majority_of
 from cluster.replication.configuration import Configuration, Quorum, encode_configuration
 from cluster.replication.group import Group
 from cluster.replication.state import NodeState
@@ -84,6 +85,25 @@ def is_map_too_old(state: NodeState, log: GroupLog, index: int) -> bool:
     return False
 
 
+def may_shed_early(state: NodeState, group: Group) -> bool:
+    """Whether a new leader may commit a missed split without the voters that it blocks.
+
+    A group that has lost its majority commits with all remaining voters. But a voter with a copy
+    of the split-off part cannot install a snapshot until the leader has given up those slots.
+    A majority of the remaining voters is enough to put the entry into the next leader's log.
+    """
+    if not group.quorum.has_lost_majority or group.log.applied >= group.first:
+        return False
+    ticks = state.fsynced_ticks(group)
+    stored = {name for name, tick in ticks.items() if tick >= group.fsync_tick}
+    blocked = {name for name, link in state.links.items() if group.number in link.blocked}
+    return all(
+        len(stored.intersection(voters)) >= majority_of(len(voters))
+        and (stored | blocked).issuperset(voters)
+        for voters, _ in group.quorum.sets
+    ) and _has_spare_slots(state, group)
+
+
 def find_remainders(
     state: NodeState, number: int, old: GroupState, slots: SlotSet
 ) -> dict[int, GroupState]:
@@ -116,3 +136,25 @@ def find_remainders(
             trimmed_terms=(),
         )
     return remainders
+
+
+def _has_spare_slots(state: NodeState, group: Group) -> bool:
+    """Whether a copy has slots of other partitions, and no peer needs its records of them.
+
+    Each of these partitions must be led with a majority, or get an intact remainder on this voter.
+    """
+    layout = state.layout
+    assert layout is not None
+    if group.number not in layout.partitions:
+        return False
+    left = group.slots - layout.logged_slots(group.number)
+    remainders = find_remainders(state, group.number, group.log.state(), left)
+    spare = []
+    for number, part in layout.partitions.items():
+        if part.slots & left:
+            is_led = any(number in it.led and state.is_alive(n) for n, it in state.links.items())
+            is_lost = Quorum.of(Configuration(part.voters), layout.removed).has_lost_majority
+            is_kept = number in remainders and state.name in part.voters and not group.is_damaged
+            if is_kept or (is_led and not is_lost):
+                spare.append(layout.logged_slots(number))
+    return bool(left) and not left - SlotSet.union(spare)

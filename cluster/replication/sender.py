@@ -11,7 +11,7 @@ from cluster.replication.elections import campaign
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import Message, Replicate
-from cluster.replication.remainders import apply_splits, is_map_too_old
+from cluster.replication.remainders import apply_splits, is_map_too_old, may_shed_early
 from cluster.replication.remote import encode_shedding
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
@@ -211,10 +211,12 @@ def commit(state: NodeState) -> None:
     for group in list(state.uncommitted):
         tick = quorum_tick(state, group)
         if group.fsync_tick:
-            if min(tick, group.quorum.reached(state.fsynced_ticks(group))) < group.fsync_tick:
-                tick = min(tick, group.fsync_tick - 1)
-            else:
+            if min(tick, group.quorum.reached(state.fsynced_ticks(group))) >= group.fsync_tick:
                 group.fsync_tick = 0
+            elif may_shed_early(state, group):
+                tick = group.fsync_tick  # it stays set, because applying the split may fail
+            else:
+                tick = min(tick, group.fsync_tick - 1)
         ends = group.ends
         count = 0
         while count < len(ends) and ends[count] <= tick:

@@ -378,6 +378,7 @@ class NodeState:
             group.learners_in_sync.remove(link)
         link.tails.pop(group.number, None)
         link.probes.pop(group.number, None)
+        link.blocked.discard(group.number)
 
     def leaderships(
         self,

@@ -11,12 +11,13 @@ from cluster.metadata.commands import AcceptLoss, AcceptOldCopy
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
 from cluster.metadata.values import Predecessor
 from cluster.overview import Overview
+from cluster.replication.layout import Layout
+from cluster.replication.remainders import may_shed_early
 from cluster.reports import CopiesReport, CopyReport, PartitionReport
 from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
-from tests.sim.replication.checkers import Checkers, Violation
+from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.disk import Disk
-from tests.sim.replication.old_maps import OldCopyWorld
 from tests.sim.replication.script import Script
 from tests.sim.replication.server import Process
 from tests.sim.replication.simulation import run_seed
@@ -162,7 +163,7 @@ def test_an_old_map_is_recovered_around_a_switchover(seed: int) -> None:
     assert run_seed(seed, has_old_maps=True, has_datacenters=True)["switchovers"]
 
 
-@pytest.mark.parametrize("seed", [4, 22, 54])
+@pytest.mark.parametrize("seed", [4, 22, 54, 795, 1768, 2472])
 def test_old_copies_continue_although_their_partitions_have_changed_since(seed: int) -> None:
     assert not run_seed(seed, has_old_copies=True)["histories with a partition in no backup"]
 
@@ -308,14 +309,223 @@ def test_a_leader_keeps_split_off_slots_until_their_voters_have_its_records(vote
     assert script.values(2) == [{b"k": b"2"}] * len(voters)
 
 
-def test_partitions_that_wait_for_each_other_are_shown_with_advice() -> None:
-    """Each has a leader, which cannot commit until a voter installs a snapshot of the other."""
-    world = OldCopyWorld(2472, changes={"has_datacenters": False})
-    with pytest.raises(Violation, match="after healing"):
-        world.run()
-    overview = Overview(world.maps.newest, world.names, reports_of(world.processes))
+def split_after_backups(voters: str, part: str) -> tuple[Script, dict[str, Disk]]:
+    """Backs up A and B before a split, and D and E before they have any copy.
+
+    Args:
+        voters, part: where the old and the split-off partition move afterwards.
+    """
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCDEHI"}, ["ABC"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1", need=3)
+    assert script.is_healed()
+    backups = {}
+    for name in "ABDE":
+        script.stores[name].write_committed()
+        backups[name] = script.back_up(name)
+        script.start(name)
+    maps.split(1)
+    assert script.run_ticks(until=lambda: not maps.newest.splitting())
+    for number, names in (1, voters), (2, part):
+        maps.move(number, names)
+        maps.do_duties({})
+        assert script.run_ticks(until=lambda: not maps.newest.has_moves)
+    script.write(b"2", group=2, need=len(part))
+    return script, backups
+
+
+def restore_unsplit_copies(voters: str) -> Script:
+    """Restores the backups. D and E get the split-off partition; A and B are still down."""
+    script, backups = split_after_backups(voters, "CDEHI")
+    maps = script.maps
+    assert isinstance(maps, DatacenterMaps)
+    for name, disk in backups.items():
+        script.stop(name)
+        script.disks[name] = disk
+        assert maps.apply(AcceptOldCopy(name))
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.has_old_copies = True
+    for disk in backups.values():
+        disk.epoch = maps.newest.epoch
+    for name in "DE":
+        script.start(name)
+    assert script.run_ticks(until=lambda: all(2 in script.stores[name].logs for name in "DE"))
+    return script
+
+
+@pytest.mark.parametrize("slow", ["A", "B"])
+def test_a_majority_commits_a_missed_split_for_a_voter_with_the_other_part(slow: str) -> None:
+    script = restore_unsplit_copies("ABD")
+    for name in "AB":
+        script.start(name)
+    script.slow_logs, calm = slow, script.mixture
+    script.mixture = attrs.evolve(calm, background=0.0)  # making a snapshot would fsync the log
+    assert script.run_ticks(until=lambda: script.group("A").first > 0)
+    block_voter(script)
+    assert not script.run_ticks(until=lambda: bool(script.leader())), "it needs both fsyncs"
+    script.slow_logs, script.mixture = "", calm
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2) == [{b"k": b"2"}] * 5
+
+
+def elect_unsplit_copy(script: Script, backups: dict[str, Disk], names: str) -> None:
+    """Restores nodes, and lets A win the election. No snapshots are sent from now on."""
+    script.mixture = attrs.evolve(script.mixture, background=0.0)
+    for name in names:
+        script.kill(name, "")
+    for name in names:
+        restore(script, name, backups[name])
+    for name, process in script.processes.items():
+        process.disk.epoch = script.maps.newest.epoch
+        process.core.place(script.maps.newest, script.clock(name))
+    assert script.run_ticks(until=lambda: script.group("A").first > 0)
+
+
+@pytest.mark.parametrize(("part", "lost"), [("CDH", "CH"), ("AD", "A")], ids=["led", "kept"])
+def test_a_leader_waits_for_a_voter_that_can_install_its_snapshot(part: str, lost: str) -> None:
+    """Until then, the old group has the only records of the part that survive the next loss."""
+    script, backups = split_after_backups("ABD", part)
+    elect_unsplit_copy(script, backups, "ABD")
+    script.run_ticks()
+    for name in lost:
+        script.stop(name)
+    script.mixture = attrs.evolve(script.mixture, background=1.0)
+    assert isinstance(script.maps, DatacenterMaps)
+    assert script.maps.apply(AcceptLoss(tuple(lost), script.maps.newest.epoch))
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2)[0] == {b"k": b"1"}
+    assert not script.group("D").blocked_term
+
+
+def block_voter(script: Script) -> None:
+    """D answers A's probes as if it had discarded a snapshot that lacks a split."""
+    script.group("D").blocked_term = script.group("A").term
+
+
+def delay_early_commit() -> Script:
+    """A may commit the missed split without D, but has no room for its remainder."""
+    script, backups = split_after_backups("ABD", "ABD")
+    elect_unsplit_copy(script, backups, "ABD")
+    block_voter(script)
+    script.disks["A"].is_full = True
+    assert script.run_ticks(until=lambda: script.group("A").is_split_delayed)
+    return script
+
+
+def may_leave_out_voter(script: Script) -> bool:
+    return may_shed_early(script.processes["A"].core.state, script.group("A"))
+
+
+def test_a_leader_commits_a_missed_split_again_after_its_disk_was_full() -> None:
+    script = delay_early_commit()
+    script.disks["A"].is_full = False
+    assert script.run_ticks(until=lambda: script.leads("A"))
+
+
+@pytest.mark.parametrize(
+    "change",
+    ["old term", "new probe", "intact majority", "joint", "serving", "given up", "failover"],
+)
+def test_no_voter_is_left_out_in_other_states_of_a_group(change: str) -> None:
+    script = delay_early_commit()
+    state, group = script.processes["A"].core.state, script.group("A")
+    assert state.layout is not None and may_leave_out_voter(script)
+    match change:
+        case "old term":
+            script.group("D").blocked_term -= 1
+            script.run_ticks(seconds=0.2)
+        case "new probe":
+            state.drop_link(group, state.links["D"])
+        case "intact majority":
+            group.quorum = attrs.evolve(group.quorum, has_lost_majority=False)
+        case "joint":
+            group.quorum = attrs.evolve(group.quorum, sets=(*group.quorum.sets, (("D",), 1)))
+        case "serving":
+            group.first = group.log.applied
+        case "given up":
+            state.layout.partitions = {2: state.layout.partitions[2]}
+        case "failover":  # such a part gets no remainder
+            state.layout.continued.append(state.layout.partitions[2])
+    assert not may_leave_out_voter(script)
+
+
+@pytest.mark.parametrize(
+    ("voters", "is_spare"),
+    [
+        pytest.param(("CDE", "AXY"), True, id="led, and kept"),
+        pytest.param(("CDE", ""), True, id="led, with an unreported split"),
+        pytest.param(("CXY", "AXY"), False, id="led without a majority"),
+        pytest.param(("CDE", "DXY"), False, id="wanted here, but not as a voter"),
+        pytest.param(("", "AXY"), True, id="unreported, and kept"),
+    ],
+)
+def test_each_part_must_be_led_or_kept(voters: tuple[str, str], is_spare: bool) -> None:
+    """Partition 2 was split again, and C leads it if it has voters. X and Y are lost."""
+    script = delay_early_commit()
+    current, state = script.maps.newest, script.processes["A"].core.state
+    old = current.partitions[2]
+    parts = {
+        n: replace(old, number=n, parent=n - 1, slots=SlotSet.of([slot]), voters=tuple(names))
+        for n, slot, names in zip((2, 3), old.slots, voters, strict=True)
+    }
+    if voters[0]:
+        script.inject("CA", state.leaderships(led=[(2, 9)]))
+    changed = replace(current, partitions={**current.partitions, **parts}, removed=("X", "Y"))
+    state.layout = Layout(changed, "A")
+    assert may_leave_out_voter(script) == is_spare
+    script.inject("CA", state.leaderships(lost=[(2, 9)]))
+    assert may_leave_out_voter(script) == (not voters[0])
+
+
+def test_no_voter_is_left_out_for_an_unreported_split() -> None:
+    script = delay_early_commit()
+    script.maps.change(replace(script.maps.newest.partitions[2], voters=()))
+    script.processes["A"].core.place(script.maps.newest, script.clock("A"))
+    assert not may_leave_out_voter(script)
+
+
+@pytest.mark.parametrize("leader", ["C", "D"], ids=["silent", "restored"])
+def test_a_former_leader_of_a_part_does_not_make_its_last_records_spare(leader: str) -> None:
+    script, backups = split_after_backups("ABD", "CDH" if leader == "C" else "DCH")
+    script.elect(leader, 2)
+    for name in "AB":
+        script.stop(name)
+    script.run_ticks()
+    restore(script, "A", backups["A"])
+    assert script.run_ticks(until=lambda: script.processes["A"].core.leaders[2][1] == leader)
+    script.stop("D")
+    for name in "CH":
+        script.isolate(name)
+    script.run_ticks()
+    elect_unsplit_copy(script, backups, "BD")
+    block_voter(script)
+    script.run_ticks()
+    script.mixture = attrs.evolve(script.mixture, background=1.0)
+    for name in "CH":
+        script.stop(name)
+    assert isinstance(script.maps, DatacenterMaps)
+    assert script.maps.apply(AcceptLoss(("C", "H"), script.maps.newest.epoch))
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2)[0] == {b"k": b"1"}
+
+
+def test_a_damaged_leader_does_not_make_its_followers_give_up_intact_records() -> None:
+    script, backups = split_after_backups("ABD", "AD")
+    elect_unsplit_copy(script, backups, "ABD")
+    block_voter(script)
+    script.damage("A", "")
+    script.run_ticks()
+    assert script.stores["B"].scan(script.maps.newest.partitions[2].slots.ranges)
+
+
+def test_a_partition_that_most_voters_cannot_install_is_shown_with_advice() -> None:
+    script = restore_unsplit_copies("ADE")
+    for name in "AB":
+        script.start(name)
+    assert not script.is_healed()
+    overview = Overview(script.maps.newest, script.names, reports_of(script.processes))
     found, advice, *_ = overview.unserved()
-    assert found == "2 of 3 partitions have no leader and are not served: 2, 3"
+    assert found == "1 of 2 partitions have no leader and are not served: 1"
     assert "A map that is older than the copies" in advice
 
 
