@@ -19,7 +19,7 @@ from meridian_resp.session.registry import Flag
 from meridian_resp.session.replies import PushedMessage
 from meridian_resp.session.runnable import Runnable
 from meridian_resp.session.session import Session
-from meridian_resp.session.slow_log import SlowLog, redacted
+from meridian_resp.session.slow_log import SlowLog, find_inner_command, redacted
 
 #: A monitor is disconnected if a script would raise its unsent output above this.
 MONITORED_BYTES_MAX: Final = 128 << 20
@@ -131,7 +131,13 @@ class Accounting:
 
     def _shown(self, arguments: list[bytes]) -> list[bytes]:
         """Removes the passwords of a renamed command, which `redacted` cannot recognize."""
-        spec = self._context.commands.find(arguments[0])
-        if spec is None or spec.name.encode() == arguments[0].lower():
+        name = self._original_name(arguments[0])
+        if at := find_inner_command([name, *arguments[1:4]]):
+            name = self._original_name(arguments[at])
+        elif name == arguments[0].lower():
             return arguments
-        return [arguments[0], *redacted([spec.name.encode(), *arguments[1:]])[1:]]
+        return arguments[: at + 1] + redacted([name, *arguments[at + 1 :]])[1:]
+
+    def _original_name(self, name: bytes) -> bytes:
+        spec = self._context.commands.find(name)
+        return name if spec is None else spec.name.encode()

@@ -120,10 +120,15 @@ _INNER_COMMANDS: Final[dict[tuple[bytes, ...], int]] = {
 
 def redacted(arguments: list[bytes]) -> list[bytes]:
     """Returns the arguments without user names and passwords; the same list if there are none."""
-    at = _INNER_COMMANDS.get(tuple([word[:16].upper() for word in arguments[:2]]), 0)
-    if 0 < at < len(arguments):
+    if at := find_inner_command(arguments):
         return arguments[:at] + _without_secrets(arguments[at:])
     return _without_secrets(arguments)
+
+
+def find_inner_command(arguments: list[bytes]) -> int:
+    """Returns the index of the command that COMMAND GETKEYS or ACL DRYRUN examines, or 0."""
+    at = _INNER_COMMANDS.get(tuple([word[:16].upper() for word in arguments[:2]]), 0)
+    return at if at < len(arguments) else 0
 
 
 def _without_secrets(arguments: list[bytes]) -> list[bytes]:

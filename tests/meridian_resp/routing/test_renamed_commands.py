@@ -35,3 +35,17 @@ async def test_a_transaction_is_forwarded_if_exec_is_renamed(
     rename(monkeypatch, b"EXEC", b"commit")
     async with joined() as servers:
         assert await servers.ask(2, "MULTI", f"INCR {A}", "COMMIT") == [1]
+
+
+@pytest.mark.parametrize("outer", ["", "COMMAND GETKEYS", "ACL DRYRUN default"])
+@pytest.mark.parametrize("renamed", ["MIGRATE", "COMMAND"])
+async def test_the_slow_log_hides_the_password_of_a_renamed_command(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, outer: str, renamed: str
+) -> None:
+    rename(monkeypatch, renamed.encode(), b"other")
+    command = f"{outer} MIGRATE 127.0.0.1 1 {A} 0 1 AUTH sesame".replace(renamed, "other").strip()
+    async with joined() as servers:
+        await servers.ask(1, "CONFIG SET slowlog-log-slower-than 0")
+        await servers.ask(1, command)
+        (entry,) = await servers.ask(1, "SLOWLOG GET 1")
+        assert entry[3] == command.replace("sesame", "(redacted)").split()
