@@ -361,6 +361,11 @@ class PeerSockets:
         if not addresses:
             self._fail_soon(link, "its host has no address", now)
             return
+        # Debian resolves the machine's name to 127.0.1.1, where its nodes may not listen.
+        own = self.identity.endpoint
+        is_machine_name = not dial.endpoint.is_loopback and all(map(is_loopback, addresses))
+        if is_machine_name and not (self._learns_address or own.is_loopback):
+            addresses = (*addresses, *(self._names.find(own.host) or ()))
         link.address = addresses[dial.failures % len(addresses)]
         try:
             connection = self._network.dial(link.address, dial.endpoint.port)

@@ -398,3 +398,30 @@ def test_a_node_without_free_descriptors_keeps_its_address(
     monkeypatch.setattr(socket, "socket", fail)
     node.peers.learn_of(Endpoint("10.0.0.9", PORT))
     assert node.peers.identity.endpoint.host == "127.0.0.1"
+
+
+@pytest.mark.parametrize(
+    ("own", "name", "address", "is_own"),
+    [
+        ("10.0.0.1", "db1", "127.0.1.1", True),
+        ("10.0.0.1", "db2", "10.0.0.2", False),
+        ("10.0.0.1", "localhost", "127.0.0.1", False),
+        ("10.0.0.1", "127.0.1.1", "127.0.1.1", False),
+        ("127.0.0.1", "db2", "127.0.0.2", False),
+    ],
+)
+def test_a_node_with_one_address_reaches_itself_by_the_name_of_its_machine(
+    own: str, name: str, address: str, is_own: bool
+) -> None:
+    """Otherwise it does not count itself as a seed, and two seeds form no cluster."""
+
+    class Hosts:
+        def find(self, host: str) -> tuple[str, ...]:
+            return (address if host == name else host,)
+
+    group = PeerGroup(0)
+    node = group.add(names=Hosts(), endpoint=Endpoint(own, PORT))
+    for _ in range(2):
+        node.peers.send(Endpoint(name, PORT), ClaimsRequest(1))
+        group.advance(1.0)
+    assert ("own_id" in node.peers.statistics().refused) == is_own
