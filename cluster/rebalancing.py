@@ -27,6 +27,7 @@ from cluster.placement.planning import (
     make_cluster_plan,
     moves_to_start,
     needs_reports,
+    predecessor,
     replacement,
     slots_to_recall,
 )
@@ -178,7 +179,9 @@ class Rebalancing:
         suspected = {
             m.node for m in self._state.swim.members() if m.status is MemberStatus.SUSPECTED
         }
-        if replacement(current, live - suspected):
+        # If a failed replacement got copies, it would hide the predecessor of the next one.
+        is_failing = any(predecessor(current, n) for n in suspected & current.members.keys())
+        if is_failing or replacement(current, live - suspected):
             self._idle_for = None  # the end of a suspicion does not change `live`
             return None
         endpoints = [member.endpoint for node, member in current.members.items() if node in live]

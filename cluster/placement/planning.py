@@ -331,14 +331,15 @@ def replacement(current: ClusterMap, live: Collection[NodeId]) -> ReplaceMember 
 def predecessor(current: ClusterMap, node: NodeId) -> MapMember | None:
     """Returns the member whose copies this one should get, or is getting, after a lost disk.
 
-    That is the only other member with its name, or else one with its address. The result may be
-    alive.
+    That is the only other member with its name, or else one with its address. Members without
+    copies do not count. The result may be alive.
     """
     new = current.members[node]
     others = [
         m for m in current.members.values() if m is not new and m.datacenter == new.datacenter
     ]
     by_name = [m for m in others if new.name and m.name == new.name]
+    by_name = [m for m in by_name if current.partitions_with(m.node)]
     by_address = [m for m in others if m.endpoint == new.endpoint]
     # A member that is already being replaced must not hide its successor.
     staying = [m for m in by_name if m.state is not MemberState.LEAVING]

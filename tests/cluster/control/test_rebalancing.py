@@ -335,8 +335,8 @@ def test_a_voter_that_leaves_a_renamed_datacenter_does_not_take_all_data(name: s
     assert voters == {frozenset(map(node_id, (0, 1, 2)))}
 
 
-def with_names(*names: str) -> CalmWorld:
-    world = CalmWorld(0)
+def with_names(*names: str, seed: int = 1) -> CalmWorld:
+    world = CalmWorld(0, seed)
     for name in names:
         world.machines.append(world.world.add(world.options, metadata=NodeMetadata(name=name)))
     world.meet()
@@ -386,3 +386,29 @@ def test_a_node_that_loses_its_disk_during_a_replacement_is_replaced_too(name: s
     current = run(current, swap)
     assert predecessor(current, third.node)
     assert not predecessor(finish_moves(current), third.node)
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("downtime_s", [0.0, 90.0])
+def test_a_replacement_that_dies_before_it_has_copies_does_not_block_its_name(
+    downtime_s: float, seed: int
+) -> None:
+    world = with_names("db1", "db2", "db3", seed=seed)
+    first, other, lost = world.machines
+    old = lost.state.own_id
+    world.world.crash(lost, "dropped")
+    world.run(30.0)
+    for machine in (first, other):
+        world.must(machine, r.ScaleSuspicions(2.0))
+    second = world.world.add(world.options, metadata=NodeMetadata(name="db3"))
+    world.meet(second)
+    world.run(1.0)
+    world.world.crash(second, "dropped")
+    world.run(downtime_s)
+    third = world.world.add(world.options, metadata=NodeMetadata(name="db3"))
+    world.meet(third)
+    new = third.state.own_id
+    world.run_until(lambda: not predecessor(map_of(third), new), 200.0)  # as /readyz does
+    assert all(new in partition.voters for partition in map_of(third).partitions.values())
+    world.run(60.0)
+    assert old not in map_of(first).members and not map_of(first).has_moves
