@@ -89,7 +89,7 @@ def make_cluster_plan(
         if partition.is_pinned and leader in owners and _may_stay(current, partition, leader)
     }
     old = {number: partition.target for number, partition in partitions.items()}
-    changes, waiting, short = [], {}, {}
+    changes, waiting, short = {}, {}, {}
     awaited: set[NodeId] = set()
     too_small: set[str] = set()
     spreads = spread_partitions(current, takers, old=old, pinned=pinned)
@@ -106,19 +106,22 @@ def make_cluster_plan(
         down = set(nodes_in(new)).difference(partitions[number].nodes(), live)
         awaited |= down
         if not down:
-            changes.append(PlannedChange(number, new))
+            changes[number] = new
         elif (other := substitutes.find(old[number], new, down)) is not None:
-            changes.append(PlannedChange(number, other))
+            changes[number] = other
+            if _lacks_voters(current, other, live):
+                short[number] = other
         elif _are_remote(current, new, down):
             if (possible := _without_remote_moves(current, old[number], new)) is None:
                 waiting[number] = old[number]
             elif possible != old[number]:
-                changes.append(PlannedChange(number, possible))
+                changes[number] = possible
         elif _lacks_voters(current, old[number], live):
             short[number] = old[number]
-    changes += [PlannedChange(*pair) for pair in repairs(current, waiting | short, live).items()]
+    changes |= repairs(current, waiting | short, live)
+    moves = tuple(PlannedChange(*pair) for pair in changes.items())
     notes = (*_obstacles(awaited, too_small, len(waiting)), *_notes(current, takers, len(pinned)))
-    return ClusterPlan(PlanMoves(tuple(changes), current.epoch, splits), notes)
+    return ClusterPlan(PlanMoves(moves, current.epoch, splits), notes)
 
 
 def voting_datacenter(current: ClusterMap) -> str:

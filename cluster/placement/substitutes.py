@@ -10,8 +10,17 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 
 from cluster.identity import NodeId
-from cluster.metadata.values import ClusterMap, MapMember, Placements, nodes_in
+from cluster.metadata.values import (
+    ClusterMap,
+    MapMember,
+    Placements,
+    Replicas,
+    leading_datacenter,
+    nodes_in,
+    replicas_in,
+)
 from cluster.placement.domains import Domains
+from cluster.placement.keeping import keeping_copies
 from cluster.ring import RingNode
 
 
@@ -30,7 +39,7 @@ class Substitutes:
         live: Collection[NodeId],
         planned: Iterable[Placements],
     ) -> None:
-        self._members = current.members
+        self._current = current
         self._nodes = [RingNode(m.node, m.datacenter, m.rack, m.machine) for m in takers]
         self._live = live
         self._load = Counter(node for placements in planned for node in nodes_in(placements))
@@ -40,27 +49,43 @@ class Substitutes:
     ) -> Placements | None:
         """Returns `new` with other nodes in place of `down`.
 
-        Returns None if the partition has no emptied node, or if a substitute is missing.
+        A datacenter that lacks a substitute keeps its old nodes. Returns None if that is not safe,
+        if nothing would change, or if the partition has no emptied node.
         """
-        before, members = nodes_in(old), self._members
-        if all(members[node].is_taking for node in before):
+        if all(self._current.members[node].is_taking for node in nodes_in(old)):
             return None
+        lists = {name: self._find_in(name, old, replicas, down) for name, replicas in new}
+        pairs = ((name, nodes or replicas_in(old, name)) for name, nodes in lists.items())
+        found = tuple((name, nodes) for name, nodes in pairs if nodes)
+        if not all(lists.values()) and (found == old or not self._is_safe(old, new, found)):
+            return None
+        self._load.update(set(nodes_in(found)).difference(nodes_in(new)))
+        return found
+
+    def _find_in(
+        self, name: str, old: Placements, replicas: Replicas, down: Collection[NodeId]
+    ) -> Replicas | None:
+        before, members = nodes_in(old), self._current.members
 
         def rank(node: NodeId) -> tuple[bool, float, NodeId]:
             return node not in before, self._load[node] / members[node].weight, node
 
-        found = []
-        for name, replicas in new:
-            domains = Domains([it for it in self._nodes if it.datacenter == name], len(replicas))
-            held = [node for node in replicas if node not in down]
-            usable = [node for node in domains.nodes if node in self._live or node in before]
-            while len(held) < len(replicas):
-                fitting = [node for node in usable if domains.has_room(held, node)]
-                if not fitting:
-                    return None
-                held.append(min(fitting, key=rank))
-            # The first node is the preferred leader, which a node after CLUSTER REPLICATE is not.
-            held.sort(key=lambda node: members[node].replicates is not None)
-            found.append((name, tuple(held)))
-        self._load.update(set(nodes_in(tuple(found))).difference(nodes_in(new)))
-        return tuple(found)
+        domains = Domains([it for it in self._nodes if it.datacenter == name], len(replicas))
+        held = [node for node in replicas if node not in down]
+        usable = [node for node in domains.nodes if node in self._live or node in before]
+        while len(held) < len(replicas):
+            fitting = [node for node in usable if domains.has_room(held, node)]
+            if not fitting:
+                return None
+            held.append(min(fitting, key=rank))
+        # The first node is the preferred leader, which a node after CLUSTER REPLICATE is not.
+        return tuple(sorted(held, key=lambda node: members[node].replicates is not None))
+
+    def _is_safe(self, old: Placements, new: Placements, mixed: Placements) -> bool:
+        """Whether some datacenters may change while the others wait."""
+        current, home = self._current, self._current.home_datacenter
+        return (
+            len({leading_datacenter(it, home) for it in (old, new, mixed)}) == 1
+            and all(current.members[n].datacenter == name for name, nodes in mixed for n in nodes)
+            and keeping_copies(current, old, mixed) == mixed
+        )

@@ -316,3 +316,25 @@ def test_copies_in_a_remote_rack_are_reported_only_if_they_have_data(copies: int
     current = run(current, c.AddMember(replace(capable(5, "dc2"), rack="other")))
     assert is_crowded(current) == bool(copies)
     assert not is_crowded(settled(current))
+
+
+@pytest.mark.parametrize("copies", [0, 3])
+@pytest.mark.parametrize(("waiting", "free"), [("dc1", "dc2"), ("dc2", "dc1"), ("dc2", "dc3")])
+def test_a_drain_that_waits_does_not_hold_up_another_datacenter(
+    waiting: str, free: str, copies: int
+) -> None:
+    """Each has a drained node and a dead one. Only `free` has three more."""
+    names = [waiting] * (1 if waiting == "dc1" else 4) + [free] * (2 if free == "dc1" else 5)
+    remote = (c.SetCopies(name, copies) for name in (waiting, free) if name != "dc1")
+    before = settled(cluster_with(*names), *remote)
+    (stuck, dead, *_), (drained, down, *_) = (
+        [node for node, it in before.members.items() if it.datacenter == name]
+        for name in (waiting, free)
+    )
+    current = run(before, *(c.SetMemberState(n, MemberState.DRAINING) for n in (stuck, drained)))
+    live = set(current.members) - {dead, down}
+    current = finish_moves(run(current, make_cluster_plan(current, live).command))
+    current = run(current, c.DropCopies(tuple(current.partitions), current.epoch))
+    assert current.partitions_with(stuck) and not current.partitions_with(drained)
+    assert {len(p.voters) for p in current.partitions.values()} == {3}
+    assert remote_counts(current) == remote_counts(before)
