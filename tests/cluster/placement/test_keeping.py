@@ -338,3 +338,15 @@ def test_a_drain_that_waits_does_not_hold_up_another_datacenter(
     assert current.partitions_with(stuck) and not current.partitions_with(drained)
     assert {len(p.voters) for p in current.partitions.values()} == {3}
     assert remote_counts(current) == remote_counts(before)
+
+
+@pytest.mark.parametrize("copies", [0, 1])
+@pytest.mark.parametrize("is_draining", [False, True])
+def test_a_node_that_changes_its_datacenter_and_dies_does_not_become_a_voter(
+    copies: int, is_draining: bool
+) -> None:
+    current = settled(cluster_with("dc1", "dc2", "dc2"), c.SetCopies("dc2", copies))
+    current = run(current, restart(4, "dc1"), *[drain(0)] * is_draining)
+    current = planned_without(current, 4)
+    assert not any(node_id(4) in p.voters for p in current.partitions.values())
+    assert has_voters(current, 1, 2, 3) == is_draining
