@@ -40,6 +40,8 @@ RANGE_ELEMENTS_MAX = 10_000
 READ_AHEAD_MAX = 32
 #: A backward read tries a narrower range if it finds this many elements more than it needs.
 _SURPLUS_MAX = 64
+#: More changes are added to the overlay with one sort.
+_SINGLE_INSERTIONS_MAX: Final = 64
 #: After this many restarts, a job runs to its end at once.
 _RESTARTS_MAX: Final = 3
 #: `keep_sorted` sorts the memtables again after this many changes.
@@ -106,7 +108,11 @@ class StoredElements:
 
     # --- changes ---
 
-    def record(self, changes: Iterable[_Change]) -> None:
+    def record(self, changes: list[_Change]) -> None:
+        if len(changes) > _SINGLE_INSERTIONS_MAX:
+            self._unwritten.update(changes)
+            self._overlay.update({suffix: self._unwritten for suffix, _ in changes})
+            return
         for suffix, payload in changes:
             self._unwritten[suffix] = payload
             self._overlay[suffix] = self._unwritten

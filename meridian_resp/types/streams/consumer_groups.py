@@ -172,7 +172,7 @@ def xgroup_destroy(context: Context, arguments: list[bytes]) -> Reply:
     group = _existing_stream(context, arguments).find_group(arguments[3])
     if group is None:
         return ZERO
-    edit(context, arguments[2], Edit("xgroup-destroy", group.removals()))
+    edit(context, arguments[2], Edit("xgroup-destroy", [group.removal()]))
     return ONE
 
 
@@ -201,5 +201,5 @@ def xgroup_delconsumer(context: Context, arguments: list[bytes]) -> Reply:
     group, tag = named_group(_existing_stream(context, arguments), arguments), tag_of(arguments[4])
     if tag not in group.consumers:
         return ZERO
-    edit(context, arguments[2], Edit("xgroup-delconsumer", group.consumer_removals(tag)))
+    edit(context, arguments[2], Edit("xgroup-delconsumer", [group.removal(tag)]))
     return integer_reply(len(group.consumers[tag].pending))

@@ -22,6 +22,8 @@ ID_MAX: Final = 2**128 - 1
 PART_MAX: Final = 2**64 - 1
 INVALID_ID: Final = "ERR Invalid stream ID specified as stream command argument"
 
+#: Removing an item takes about as long as copying this many to a new timeline.
+_REMOVAL_COST: Final = 4
 _TEXT_BYTES_MAX: Final = 127
 _TEXT: Final = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
 _ENDS: Final = {b"-": 0, b"+": ID_MAX}
@@ -152,6 +154,15 @@ class Timeline:
 
     def remove(self, item: bytes) -> None:
         self._items.remove(item)
+
+    def subtract(self, other: Timeline) -> None:
+        """Removes the items of another timeline, which must all be in this one."""
+        if len(other) * _REMOVAL_COST < len(self):
+            for item in other:
+                self.remove(item)
+        else:
+            removed = set(other)
+            self._items = SortedList([item for item in self._items if item not in removed])
 
     def pop_first(self) -> bytes:
         item: bytes = self._items.pop(0)

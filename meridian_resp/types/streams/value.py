@@ -73,7 +73,7 @@ class Edit:
     Attributes:
         event: the name of its keyspace notification, if it has one.
         records: to put or remove, in order. A group must be put before its consumers, and these
-            before their pending entries. They must be removed in the opposite order.
+            before their pending entries. Removing a group or consumer removes all that it has.
         trimmed: number of entries to remove from the start afterwards.
     """
 
@@ -125,15 +125,9 @@ class ConsumerGroup:
     def delivery_removal(self, entry_id: int) -> ChangedElement:
         return _PENDING + self.tag + entry_id.to_bytes(ID_BYTES), None
 
-    def consumer_removals(self, consumer: bytes) -> list[ChangedElement]:
-        """Removes the consumer with this tag, and its pending entries."""
-        removals = [self.delivery_removal(id_of(one)) for one in self.consumers[consumer].pending]
-        return [*removals, (_STATE + self.tag + consumer, None)]
-
-    def removals(self) -> list[ChangedElement]:
-        """Removes the whole group."""
-        removals = [one for tag in self.consumers for one in self.consumer_removals(tag)]
-        return [*removals, (_STATE + self.tag, None)]
+    def removal(self, consumer: bytes = b"") -> ChangedElement:
+        """Removes the consumer with this tag, or the whole group. Must be alone in its `Edit`."""
+        return _STATE + self.tag + consumer, None
 
 
 class Stream(Collection):
@@ -259,9 +253,9 @@ class Stream(Collection):
         group_tag, consumer_tag = key[1:_GROUP_KEY_BYTES], key[_GROUP_KEY_BYTES:]
         if payload is None:
             if consumer_tag:
-                del self.groups[group_tag].consumers[consumer_tag]
+                self._remove_consumer(self.groups[group_tag], consumer_tag)
             else:
-                del self.groups[group_tag]
+                self._remove_group(self.groups[group_tag])
             return self._states.pop(key)
         old, self._states[key] = self._states.get(key), payload
         if consumer_tag:
@@ -279,6 +273,29 @@ class Stream(Collection):
             last_id, deleted_id, self.entries_added = _COUNTERS.unpack(payload)
             self.last_id, self.deleted_id = id_of(last_id), id_of(deleted_id)
         return old
+
+    def _remove_consumer(self, group: ConsumerGroup, tag: bytes) -> None:
+        pending = group.consumers.pop(tag).pending
+        group.pending.subtract(pending)
+        self._note_removed(group, pending)
+
+    def _remove_group(self, group: ConsumerGroup) -> None:
+        del self.groups[group.tag]
+        self._note_removed(group, group.pending)
+        for tag in group.consumers:
+            key = _STATE + group.tag + tag
+            self.count -= 1
+            self.content_bytes -= len(key) + len(self._states.pop(key))
+            if self.changes is not None:
+                self.changes[key] = None
+
+    def _note_removed(self, group: ConsumerGroup, pending: Timeline) -> None:
+        prefix = _PENDING + group.tag
+        self.count -= len(pending)
+        self.content_bytes -= len(pending) * (len(prefix) + ID_BYTES + _DELIVERY.size)
+        if self.changes is not None:
+            for item in pending:
+                self.changes[prefix + item[:ID_BYTES]] = None
 
     # --- storage ---
 

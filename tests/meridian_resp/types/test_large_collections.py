@@ -14,6 +14,7 @@ import trio
 from meridian_resp.config.choices import Permission
 from meridian_resp.types.sorted_sets import ordering
 from meridian_resp.types.sorted_sets import value as sorted_sets
+from meridian_resp.types.streams.ids import Timeline
 from storage import WriteBatch
 from storage.keys import SYSTEM_PREFIX, owner_of
 from storage.records import encode_tombstone, is_tombstone
@@ -23,6 +24,7 @@ from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.documents import hex_example
 from tests.harness.failing_files import fail_at
 from tests.harness.memory_io import MemoryClient
+from tests.harness.on_disk import keep_on_disk
 from tests.harness.simulated_server import SimulatedServer, line
 
 NAMES = [f"e{number:03}" for number in range(100)]
@@ -358,3 +360,41 @@ def test_few_long_elements_are_stored_although_they_exceed_a_batch(store: str) -
     assert server.ask(client, store) == b":12\r\n"
     cold = Server(server.files.process_clone())
     assert cold.reply("SORT new STORE again") == 12
+
+
+def deliver(server: Server, key: str = "x") -> None:
+    """In each of the groups g and h, `few` gets 10 pending entries and `many` gets 90."""
+    server.reply(*[f"XADD {key} {number} f v" for number in range(1, 101)])
+    for group in "gh":
+        read = f"XREADGROUP GROUP {group} {{}} STREAMS {key} >".format
+        server.reply(f"XGROUP CREATE {key} {group} 0")
+        server.reply(*[read("few COUNT 1"), read("many COUNT 9")] * 10)
+
+
+def undo(server: Server, command: str) -> None:
+    """Runs a command in a tick that cannot be logged."""
+    server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
+    assert str(server.reply(command)).startswith("MISCONF")
+    trio.run(server.engine.background_step)
+
+
+@pytest.mark.parametrize("is_on_disk", [False, True])
+@pytest.mark.parametrize(
+    ("command", "left"), [("DESTROY x g", None), ("DELCONSUMER x g many", [["few", "10"]])]
+)
+def test_pending_entries_leave_with_their_owner_without_a_search_for_each(
+    server: Server, monkeypatch: pytest.MonkeyPatch, command: str, left: Any, is_on_disk: bool
+) -> None:
+    if is_on_disk:
+        keep_on_disk(monkeypatch)
+    deliver(server)
+    before = server.reply("XINFO STREAM x FULL COUNT 0")
+    undo(server, f"XGROUP {command}")
+    assert server.reply("XINFO STREAM x FULL COUNT 0") == before
+    with monkeypatch.context() as during:
+        during.delattr(Timeline, "remove")
+        server.reply(f"XGROUP {command}", "XGROUP CREATE x g 0")
+    for one in (server, server.restarted()):
+        assert one.reply("XPENDING x g")[3] == left
+        assert one.reply("XPENDING x h")[0] == 100
+        assert one.reply("COPY x y") == 1  # a load compares the records with their summary
