@@ -190,6 +190,8 @@ def test_large_values_and_unfinished_removals_arrive(linked: Linked) -> None:
         ["RESTORE", "restored", 500_000, writer.value("DUMP", "a:stream")],
         ["LMPOP", 2, "missing", "a:list", "RIGHT", "COUNT", 2000],
         ["XADD", "a:stream", "MAXLEN", 10, "*", "last", "entry"],
+        ["ZMPOP", 2, "missing", "a:zset", "MAX", "COUNT", 1300],
+        ["ZPOPMIN", "a:zset", 1300],
         ["SPOP", "a:set", 1500],
     ]
     replies = writer.pipeline([*large_values("c"), *long_removals("c"), *derived])

@@ -20,6 +20,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, WaitForKeys
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sorted_sets.removing import pop, pop_events, pop_from_first
+from meridian_resp.types.sorted_sets.scores import SCORE_BYTES
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 if TYPE_CHECKING:
@@ -61,8 +62,9 @@ def _pop(context: Context, arguments: list[bytes], *, highest: bool) -> Outcome:
     for key in keys:
         current = context.database.get_collection(key, SortedSet)
         if current is not None:
-            ((member, score),) = pop(context, key, current, 1, highest=highest)
-            return Array([bulk(key), bulk(member), Double(score)])
+            (popped,) = pop(context, key, current, 1, highest=highest)
+            member = popped[SCORE_BYTES:]
+            return Array([bulk(key), bulk(member), Double(current.scores[member])])
     return WaitForKeys(Kind.SORTED_SET, keys, until_ms)
 
 

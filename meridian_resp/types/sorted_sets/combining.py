@@ -17,7 +17,6 @@ import attrs
 from meridian_resp.commands.long_work import in_parts
 from meridian_resp.types.sets.set_operations import difference
 from meridian_resp.types.sets.value import Set
-from meridian_resp.types.sorted_sets.removing import Scored
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 #: What a key holds; None if it does not exist.
@@ -26,6 +25,8 @@ Source = Union[SortedSet, Set, None]
 _Weighted = Sequence[tuple[Source, float]]
 #: Gives the score of a member, None if it has none.
 _Lookup = Callable[[bytes], float | None]
+#: Members with their scores.
+Scored = list[tuple[bytes, float]]
 
 
 class Operation(enum.Enum):

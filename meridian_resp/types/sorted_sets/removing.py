@@ -10,19 +10,20 @@ from meridian_resp.commands.declarations import KEY, KEYS, READ_AND_DELETE, inte
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.changes import Elements
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.protocol.numbers import INT64_MAX, format_double
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
     NULL_ARRAY,
     ZERO,
     Array,
-    Double,
     Reply,
     bulk,
 )
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
+from meridian_resp.types.sorted_sets.replies import scored_members, scored_pairs
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES
 from meridian_resp.types.sorted_sets.value import SortedSet
 
@@ -36,8 +37,6 @@ MEMBERS_DELETED: Final = Keys(("RW", "delete"))
 POP_COST: Final = "O(M*log(N)) where N is the number of members and M the number returned."
 #: Effects that remove the first or the last member, by rank.
 _POPS: Final = {rank: Elements(Kind.SORTED_SET, rank) for rank in (0, -1)}
-#: Members with their scores.
-Scored = list[tuple[bytes, float]]
 
 
 @command(
@@ -112,9 +111,7 @@ def _pop_count(context: Context, arguments: list[bytes], *, highest: bool) -> Re
     if current is None or not count:
         return EMPTY_ARRAY
     popped = pop(context, arguments[1], current, count, highest=highest)
-    if context.session.protocol >= 3:
-        return scored_pairs(popped)
-    return Array([item for member, score in popped for item in (bulk(member), Double(score))])
+    return scored_members(context, popped)
 
 
 def pop_events(at: int, arguments: list[bytes], key: bytes, change: Change) -> tuple[str, ...]:
@@ -152,22 +149,19 @@ def pop_from_first(
         current = context.database.get_collection(key, SortedSet)
         if current is not None:
             popped = pop(context, key, current, count, highest=highest)
-            return Array([bulk(key), scored_pairs(popped)])
+            return Array([bulk(key), scored_pairs(context, popped)])
     return None
 
 
-def pop(context: Context, key: bytes, current: SortedSet, count: int, *, highest: bool) -> Scored:
-    """Removes up to `count` members with the lowest or the highest scores, the outermost first."""
-    order, length = current.order, len(current)
-    if highest:
-        found = order[max(length - count, 0) :][::-1]
+def pop(
+    context: Context, key: bytes, current: SortedSet, count: int, *, highest: bool
+) -> list[bytes]:
+    """Removes up to `count` members at one end; returns their order keys, the outermost first."""
+    count = min(count, current.count)
+    start = current.count - count if highest else 0
+    found: list[bytes] = current.order[start : start + count]
+    if count > 1 and is_long(count):
+        context.effects.remove_ranges(context.database, key, Kind.SORTED_SET, [(start, count)])
     else:
-        found = order[: min(count, length)]
-    members = [one[SCORE_BYTES:] for one in found]
-    remove(context, key, members)
-    return [(member, current.scores[member]) for member in members]
-
-
-def scored_pairs(scored: Scored) -> Array:
-    """An array with a pair for each member, in both versions of the protocol."""
-    return Array([Array([bulk(member), Double(score)]) for member, score in scored])
+        remove(context, key, [one[SCORE_BYTES:] for one in found])
+    return found[::-1] if highest else found

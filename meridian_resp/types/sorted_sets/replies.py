@@ -48,6 +48,19 @@ def members_in_slices(
     return Parts(pieces) if len(pieces) > 2 else b"".join(pieces)
 
 
+def scored_members(context: Context, keys: list[bytes]) -> bytes:
+    """Encodes the members and scores of order keys at once."""
+    head, show = _form(context, len(keys), with_scores=True)
+    return head + b"".join(map(show, keys))
+
+
+def scored_pairs(context: Context, keys: list[bytes]) -> bytes:
+    """Like `scored_members`, but has a pair for each member in RESP2, too."""
+    if context.session.protocol >= 3:
+        return scored_members(context, keys)
+    return b"*2\r\n".join([b"*%d\r\n" % len(keys), *map(_member_and_score, keys)])
+
+
 def _form(
     context: Context, count: int, with_scores: bool
 ) -> tuple[bytes, Callable[[bytes], bytes]]:

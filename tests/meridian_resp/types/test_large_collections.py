@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from random import Random
 from typing import Any
 
@@ -398,3 +398,19 @@ def test_pending_entries_leave_with_their_owner_without_a_search_for_each(
         assert one.reply("XPENDING x g")[3] == left
         assert one.reply("XPENDING x h")[0] == 100
         assert one.reply("COPY x y") == 1  # a load compares the records with their summary
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["ZPOPMIN z 90", "ZPOPMAX z 90", "ZMPOP 2 no z MAX COUNT 90", "BZMPOP 0 1 z MIN COUNT 90"],
+)
+def test_a_long_pop_of_a_sorted_set_writes_one_record(server: Server, command: str) -> None:
+    undo(server, command)
+    before = server.keyspace.state.changes
+    reply = server.reply(command)
+    assert server.keyspace.state.changes == before + 1
+    names = NAMES[::-1] if "MAX" in command else NAMES
+    pairs = [[name, str(NAMES.index(name))] for name in names[:90]]
+    assert reply == (["z", pairs] if "MPOP" in command else [*chain(*pairs)])
+    for one in (server.restarted(), server):
+        assert one.reply("ZRANGE z 0 -1") == sorted(names[90:])
