@@ -193,6 +193,8 @@ def test_large_values_and_unfinished_removals_arrive(linked: Linked) -> None:
         ["ZMPOP", 2, "missing", "a:zset", "MAX", "COUNT", 1300],
         ["ZPOPMIN", "a:zset", 1300],
         ["SPOP", "a:set", 1500],
+        ["EXPIRE", "b:set", 5000],
+        ["SPOP", "b:set", 2500],
     ]
     replies = writer.pipeline([*large_values("c"), *long_removals("c"), *derived])
     assert not [reply for reply in replies if reply.startswith(b"-")]

@@ -58,7 +58,7 @@ _LONG_NAME: Final = 7
 NAME_KINDS: Final = (_NAME, _LONG_NAME)
 #: Longer fields and members are replaced by their SHA-256 in storage keys, because table indexes
 #: keep storage keys in memory.
-_NAME_BYTES_MAX: Final = 256
+NAME_BYTES_MAX: Final = 256
 
 _ELEMENT: Final = int(RecordType.ELEMENT)
 _HASH: Final = int(RecordType.HASH)
@@ -218,7 +218,7 @@ def _is_removable(kind: int, index: int) -> bool:
 
 def named_element(name: bytes, payload: bytes) -> Element:
     """Encodes a field or member."""
-    if len(name) <= _NAME_BYTES_MAX:
+    if len(name) <= NAME_BYTES_MAX:
         return _kind_and_crc(_NAME, crc32(name)) + name, payload
     key = _kind_and_crc(_LONG_NAME, crc32(name)) + hashlib.sha256(name).digest()
     return key, encode_blob(name) + payload

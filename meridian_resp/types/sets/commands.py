@@ -20,6 +20,9 @@ from meridian_resp.commands.reading import length_reply, read_collection, read_e
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.glob import matcher
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.slices import is_long
+from meridian_resp.keyspace.value_records import NAME_BYTES_MAX
+from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
@@ -173,10 +176,34 @@ def spop(context: Context, arguments: list[bytes]) -> Reply:
         member = current.access.draw(context.random)
         context.effects.change(context.database, key, Set.kind, {member: False})
         return bulk(member)
+    if _is_rest_cheaper(context, current, count):
+        return BulkSet(_pop_most(context, key, current, count))
     popped = current.access.sample(context.random, count)
     if popped:
         context.effects.change(context.database, key, Kind.SET, dict.fromkeys(popped, False))
     return BulkSet(popped)
+
+
+def _is_rest_cheaper(context: Context, current: Set, count: int) -> bool:
+    """Returns whether SPOP should write the remaining members instead of tombstones."""
+    return (
+        count < current.count < 2 * count
+        and is_long(count)
+        # The tombstone of a long member is much smaller than its record.
+        and current.content_bytes <= NAME_BYTES_MAX * current.count
+        # The remaining members would count towards `transaction-size-max-bytes`.
+        and not context.server.is_in_transaction
+    )
+
+
+def _pop_most(context: Context, key: bytes, current: Set, count: int) -> list[bytes]:
+    """Replaces a set by its remaining members; returns the others."""
+    rest = current.subset(current.access.sample(context.random, current.count - count))
+    expire_at_ms = context.database.expire_at_ms(key) or 0
+    context.effects.put(context.database, key, Entry(Kind.SET, rest, expire_at_ms))
+    popped = [member for member in current.members if member not in rest.members]
+    context.random.shuffle(popped)
+    return popped
 
 
 @command(

@@ -159,6 +159,10 @@ class Set(Collection):
         return digest
 
     def copy(self) -> Set:
-        made = Set(self.members)
+        return self.subset(self.members)
+
+    def subset(self, members: Iterable[bytes]) -> Set:
+        """Returns a set of some of the members, which keeps the history for `encoding`."""
+        made = Set(members)
         made._count_peak, made._had_text = self._count_peak, self._had_text
         return made

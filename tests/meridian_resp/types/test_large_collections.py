@@ -414,3 +414,20 @@ def test_a_long_pop_of_a_sorted_set_writes_one_record(server: Server, command: s
     assert reply == (["z", pairs] if "MPOP" in command else [*chain(*pairs)])
     for one in (server.restarted(), server):
         assert one.reply("ZRANGE z 0 -1") == sorted(names[90:])
+
+
+@pytest.mark.parametrize("left", [0, 1, 10])
+def test_a_pop_of_most_of_a_set_writes_only_the_rest(server: Server, left: int) -> None:
+    server.reply("EXPIRE s 100", "CONFIG SET notify-keyspace-events KA")
+    undo(server, f"SPOP s {100 - left}")
+    server.begin(server.slow, "SUBSCRIBE __keyspace@0__:s")
+    before = server.keyspace.state.changes
+    popped = server.reply(f"SPOP s {100 - left}")
+    assert server.keyspace.state.changes - before <= left + 2
+    assert len(popped) == 100 - left
+    events = [message[2] for message in server.finish(server.slow)]
+    assert events == (["spop"] if left else ["spop", "del"])
+    server.reply("SADD s more")
+    for one in (server, server.restarted()):
+        assert sorted(popped + one.reply("SMEMBERS s")) == [*NAMES, "more"]
+        assert (one.reply("TTL s") > 0) == bool(left)
