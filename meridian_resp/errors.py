@@ -189,6 +189,15 @@ def key_too_long(given_bytes: int, bytes_max: int) -> str:
     )
 
 
+def key_repeated(given_bytes: int, bytes_max: int) -> str:
+    """Returns the error for a write whose copies of a long key are too large for one batch."""
+    return (
+        "ERR key is too long for a change of so many elements: each is stored with its key, which "
+        f"takes {given_bytes} bytes, at most {bytes_max} allowed. Use a shorter key, or change "
+        "fewer elements at a time"
+    )
+
+
 def value_too_long(given_bytes: int, bytes_max: int) -> str:
     """Returns the error for a value above `value-size-max-bytes`."""
     return (

@@ -11,8 +11,10 @@ from typing import Union
 
 import attrs
 
+from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection, Summary, Unloaded
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.value_records import is_small
 from meridian_resp.keyspace.values import ABSENT, NO_KIND, Entry, Live
 
 
@@ -81,6 +83,26 @@ def value_after(
     if isinstance(entry.value, bytes) and not change.expire_at_ms:
         return entry.value
     return Entry(entry.kind, entry.value, change.expire_at_ms, entry.generation)
+
+
+def count_records(old: Live, change: Change, collections: Mapping[int, type[Collection]]) -> int:
+    """Estimates how many records of elements a change writes in one tick, before it is applied."""
+    if isinstance(change, Entry):
+        new = change.value
+        is_written = isinstance(new, Collection) and not (change.generation or is_small(new, 0))
+        return len(new) if is_written else 0
+    if not isinstance(change, Elements):
+        return 0
+    if isinstance(old, bytes) or old.kind != change.kind:
+        old = Entry(change.kind, collections[change.kind]())
+    # A packed value may become too large, and then all its elements get records.
+    unwritten = 0 if old.generation else len(old.value)
+    if isinstance(change, LongRemoval):
+        return unwritten + slices.SLICE_ELEMENTS
+    value = old.value.part if isinstance(old.value, Unloaded) else old.value
+    if not isinstance(value, Collection):  # it has expired, so the handler has not opened it
+        value = collections[change.kind]()
+    return unwritten + value.count_records(change.change)
 
 
 def _without_ranges(

@@ -75,6 +75,10 @@ class Collection(abc.ABC):
         written because of this change.
         """
 
+    def count_records(self, change: OwnChange) -> int:
+        """Estimates how many elements `apply` would write or delete."""
+        return len(change) if isinstance(change, dict) else 1
+
     def remove_range(self, index: int, count: int) -> None:
         """Removes consecutive elements of a list, sorted set or stream. Call `prepare` first."""
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")

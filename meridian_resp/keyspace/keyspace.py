@@ -22,6 +22,7 @@ from meridian_resp.errors import (
     CommandError,
     PartlyApplied,
     TickAbandoned,
+    key_repeated,
     key_too_long,
     too_much_written,
 )
@@ -34,6 +35,7 @@ from meridian_resp.keyspace.changes import (
     LongRemoval,
     Removed,
     SetExpiry,
+    count_records,
     value_after,
 )
 from meridian_resp.keyspace.collection import Collection, expiry_bytes
@@ -68,6 +70,8 @@ from storage.keys import (
 #: Size of long values written in a tick after which the current turn ends, and scripts and
 #: transactions wait for the next tick.
 TICK_BATCH_BYTES_MAX: Final = 16 << 20
+#: Limit of the copies of long keys in the element records of a command: a quarter of a batch.
+_REPEATED_KEY_BYTES_MAX = 256 << 20
 #: With this much free cache, most ticks skip summing the cache sizes. That saves 10 % of a short
 #: tick.
 _AMPLE_ROOM_BYTES: Final = 64 << 20
@@ -107,7 +111,6 @@ class Keyspace:
         self.counters = state.counters
         self.watches = Watches(state)
         self.cache_bytes_max = cache_bytes_max
-        #: Maximum length of a written key; the server sets it from `key-size-max-bytes`.
         self.key_bytes_max = 1 << 29
         #: Limit of `written_bytes`; the server sets it from `transaction-size-max-bytes`.
         self.transaction_bytes_max = 1 << 30
@@ -122,6 +125,17 @@ class Keyspace:
         self.large = LargeCollections(state)
         self._eviction = Eviction(state.all_databases, state.jobs.by_place, self.large.discard)
         self.memory_limit = MemoryLimit(state)
+
+    @property
+    def key_bytes_max(self) -> int:
+        """Maximum length of a written key; the server sets it from `key-size-max-bytes`."""
+        return self._key_bytes_max
+
+    @key_bytes_max.setter
+    def key_bytes_max(self, value: int) -> None:
+        self._key_bytes_max = value
+        #: Keys up to this length need no checks.
+        self._short_key_bytes_max = min(value, SHORT_KEY_BYTES_MAX)
 
     # --- start ---
 
@@ -162,15 +176,15 @@ class Keyspace:
         Raises:
             CommandError: a key is too long. Nothing was applied.
             StorageError: an existing value could not be read. Nothing was applied.
-            NotInMemory: a job has locked a key. Nothing was applied.
+            NotInMemory: a job has locked a key, or the tick is full. Nothing was applied.
             MemoryError, PartlyApplied: the keyspace must not be used again.
         """
         pending = self.effects.pending
         if len(pending) > 1:
             self._prepare()
         for database, key, change in pending:
-            if len(key) > self.key_bytes_max:
-                self._check_length(key, change)
+            if len(key) > self._short_key_bytes_max and len(pending) == 1:
+                self._check_long_keys()
             hot = database.hot[hash(key) & SHARD_MASK]
             old = hot.get(key)
             if change.__class__ is not bytes:
@@ -253,7 +267,7 @@ class Keyspace:
         if old.__class__ is not bytes or _OPEN_BRACE in key or 0 in key:
             return False
         length = len(key)
-        if length > SHORT_KEY_BYTES_MAX or length > self.key_bytes_max:
+        if length > self._short_key_bytes_max:
             return False
         state = self.state
         state.version = version = state.version + 1
@@ -275,7 +289,7 @@ class Keyspace:
         """Like `overwrite`, for alternating keys and values. Replaces all of them or none."""
         state, hot, keyspace_id = self.state, database.hot, database.keyspace_id
         joined = b"".join(pairs[::2])
-        length_max = min(SHORT_KEY_BYTES_MAX, self.key_bytes_max)
+        length_max = self._short_key_bytes_max
         if state.observers or self.jobs.by_place or _OPEN_BRACE in joined or 0 in joined:
             return False
         header = plain_header(0, state.version + 1)
@@ -301,10 +315,23 @@ class Keyspace:
         state.version += 1
         return True
 
-    def _check_length(self, key: bytes, change: Change) -> None:
-        """Raises an error if a key that is too long is written. It may still be deleted."""
-        if change is not None and not isinstance(change, Removed):
+    def _check_long_keys(self) -> None:
+        """Checks the length of the written keys, and of their copies in element records."""
+        state, size = self.state, 0
+        for database, key, change in state.pending:
+            is_deleted = change is None or isinstance(change, Removed)
+            if is_deleted or len(key) <= self._short_key_bytes_max:
+                continue
             self.check_length(key)
+            if isinstance(change, (Elements, Entry)) and change.kind:
+                count = count_records(database.peek(key), change, state.collections)
+                size += count * len(database.storage_key(key))
+        if size and state.keeps_expired is None:  # a replica must store what its primary has
+            if size > _REPEATED_KEY_BYTES_MAX:
+                raise CommandError(key_repeated(size, _REPEATED_KEY_BYTES_MAX))
+            if state.long_bytes + size > _REPEATED_KEY_BYTES_MAX and not state.is_counting:
+                raise NextTick
+        state.long_bytes += size
 
     def check_length(self, key: bytes) -> None:
         """Raises CommandError if a key is too long to be written."""
@@ -313,9 +340,11 @@ class Keyspace:
 
     def _prepare(self) -> None:
         """Does everything that may fail before the first of several effects is applied."""
+        is_checked = False
         for database, key, change in self.effects.pending:
-            if len(key) > self.key_bytes_max:
-                self._check_length(key, change)
+            if len(key) > self._short_key_bytes_max and not is_checked:
+                self._check_long_keys()
+                is_checked = True
             if self.jobs.by_place and isinstance(change, Elements):
                 self.jobs.wait_for_locks(database, key)
             hot = database.hot[hash(key) & SHARD_MASK]
@@ -493,6 +522,7 @@ class Keyspace:
         """
         self._prepare_commit()
         if not self.numbered.batch.entries:
+            self.state.long_bytes = 0  # a command may have been counted, and then had to wait
             return None
         if self._abandoned:
             self.numbered.undo_tick()

@@ -67,7 +67,8 @@ class LargeCollections:
         database.batch.put(prefix + DRAFT_MARKER, draft_marker(generation, state.now_ms))
         self.drafts[prefix + DRAFT_MARKER] = job_name
         state.written_bytes += len(value) * (len(key) + OVERHEAD_BYTES) + value.content_bytes
-        elements, length = value.records(), slice_length(len(value), value.content_bytes)
+        size = value.content_bytes + len(value) * len(prefix)
+        elements, length = value.records(), slice_length(len(value), size)
         while part := list(islice(elements, length)):
             if not database.may_write(key):
                 return 0

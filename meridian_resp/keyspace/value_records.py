@@ -87,7 +87,7 @@ def write_entry(
     elif (
         entry.generation
         or isinstance(value, Unloaded)
-        or not _is_small(value, list_threshold_bytes)
+        or not is_small(value, list_threshold_bytes)
     ):
         summary = _write_elements(batch, storage_key, entry, value, version)
         payload = encode_varint(entry.generation) + prefix + PER_ELEMENT + _encode(summary.items())
@@ -106,7 +106,7 @@ def _earliest_ms(entry: Entry) -> int:
     return min(entry.fields_due_ms, entry.expire_at_ms or entry.fields_due_ms)
 
 
-def _is_small(value: Collection, list_threshold_bytes: int) -> bool:
+def is_small(value: Collection, list_threshold_bytes: int) -> bool:
     is_limited = list_threshold_bytes and value.kind == Kind.LIST
     if is_limited and any(len(text) >= list_threshold_bytes for _, text in value.records()):
         return False

@@ -89,6 +89,11 @@ class Hash(Collection):
         self._access: ElementAccess | None = None
         self._slots = 0
 
+    def count_records(self, change: _Values | FieldUpdate) -> int:
+        if isinstance(change, FieldUpdate):
+            return len(change.values.keys() | change.expiries.keys())
+        return len(change)
+
     def apply(self, change: _Values | FieldUpdate) -> None:
         """A mapping sets fields to values without an expiry; None removes a field."""
         if type(change) is not dict or self.expiring:

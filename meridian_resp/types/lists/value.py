@@ -112,6 +112,14 @@ class List(Collection):
                 self._positions.append(position := self._positions[-1] + STRIDE)
             changes[position] = element
 
+    def count_records(self, change: AtEnd | Sequence[Splice | Removal]) -> int:
+        if isinstance(change, AtEnd):
+            return 1
+        return sum(
+            one.removed + len(one.added) if isinstance(one, Splice) else one.count
+            for one in change
+        )
+
     def _apply_each(self, change: Sequence[Splice | Removal]) -> None:
         for one in change:
             if isinstance(one, Splice):

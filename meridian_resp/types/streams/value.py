@@ -213,6 +213,16 @@ class Stream(Collection):
         if change.trimmed:
             self.remove_range(0, change.trimmed)
 
+    def count_records(self, change: Edit) -> int:
+        count = len(change.records) + change.trimmed
+        for key, payload in change.records[:1]:
+            if payload is None and key[:1] == _STATE:
+                group, tag = self.groups[key[1:_GROUP_KEY_BYTES]], key[_GROUP_KEY_BYTES:]
+                if tag:
+                    return count + len(group.consumers[tag].pending)
+                return count + len(group.consumers) + len(group.pending)
+        return count
+
     def remove_range(self, index: int, count: int) -> None:
         assert not index, "streams are only trimmed at their start"
         for _ in range(count):

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from meridian_resp.config.choices import Permission
+from meridian_resp.keyspace import keyspace, value_records
 from meridian_resp.types.sorted_sets import ordering
 from meridian_resp.types.sorted_sets import value as sorted_sets
 from meridian_resp.types.streams.ids import Timeline
@@ -37,10 +38,10 @@ FILLING = (
 
 
 class Server(SimulatedServer):
-    def __init__(self, files: CrashableFileSystem | None = None) -> None:
+    def __init__(self, files: CrashableFileSystem | None = None, **storage: Any) -> None:
         super().__init__(
             files=files,
-            storage={"level0_compaction_tables": 2},
+            storage={"level0_compaction_tables": 2, **storage},
             enable_debug_command=Permission.YES,
         )
         self.open()
@@ -368,7 +369,8 @@ def deliver(server: Server, key: str = "x") -> None:
     for group in "gh":
         read = f"XREADGROUP GROUP {group} {{}} STREAMS {key} >".format
         server.reply(f"XGROUP CREATE {key} {group} 0")
-        server.reply(*[read("few COUNT 1"), read("many COUNT 9")] * 10)
+        for _ in range(10):
+            server.reply(read("few COUNT 1"), read("many COUNT 9"))
 
 
 def undo(server: Server, command: str) -> None:
@@ -431,3 +433,65 @@ def test_a_pop_of_most_of_a_set_writes_only_the_rest(server: Server, left: int) 
     for one in (server, server.restarted()):
         assert sorted(popped + one.reply("SMEMBERS s")) == [*NAMES, "more"]
         assert (one.reply("TTL s") > 0) == bool(left)
+
+
+#: 60 copies of this key are within the limit of the fixture `limited`, and 70 are not.
+LONG_KEY = "k" * 10_000
+WORDS = " ".join(NAMES)
+PAIRS = " ".join(f"{number} {number}" for number in range(120))
+
+
+@pytest.fixture
+def limited(monkeypatch: pytest.MonkeyPatch) -> Server:
+    monkeypatch.setattr(keyspace, "_REPEATED_KEY_BYTES_MAX", 650_000)
+    monkeypatch.setattr(value_records, "PACKED_BYTES_MAX", 16)
+    made = Server(wal_record_bytes_max=800_000)
+    made.reply("CONFIG SET key-size-max-bytes 1mb", *FILLING)
+    return made
+
+
+@pytest.mark.parametrize(
+    ("filling", "command"),
+    [
+        ("PING", f"SADD KEY {WORDS}"), ("SADD KEY old", f"SADD KEY {WORDS}"),
+        ("PING", f"HSET KEY {PAIRS}"), ("PING", f"HSETEX KEY EX 9 FIELDS 120 {PAIRS}"),
+        ("PING", f"ZADD KEY {PAIRS}"), ("RPUSH KEY a", f"RPUSH KEY {WORDS}"),
+        ("SADD KEY {}", f"SREM KEY {WORDS}"), ("RPUSH KEY a", "LREM KEY 90 a"),
+        ("RPUSH KEY a", "LPOP KEY 90"), ("XADD KEY * a b", "XTRIM KEY MAXLEN 1"),
+        ("PING", "RENAME s KEY"), ("SET KEY old", "SUNIONSTORE KEY s"),
+        ("PING", "SORT l BY w* STORE KEY"), ("PING", "SADD " + "\0" * 5000 + f" {WORDS}"),
+    ],
+    ids=lambda text: text[:4].strip(),
+)  # fmt: skip
+def test_a_write_that_repeats_a_long_key_too_often_is_refused_alone(
+    limited: Server, filling: str, command: str
+) -> None:
+    for name in NAMES:
+        limited.reply(filling.format(name).replace("KEY", LONG_KEY))
+    before = limited.reply("DEBUG DIGEST")
+    limited.slow.send(line(command.replace("KEY", LONG_KEY)))
+    assert limited.reply("SET other 1") == "OK"
+    assert str(limited.finish(limited.slow)[0]).startswith("ERR key is too long for")
+    for one in (limited.restarted(), limited):
+        assert one.reply("DEL other", "DEBUG DIGEST") == before
+
+
+def test_pending_entries_count_as_repetitions_of_a_long_key(limited: Server) -> None:
+    deliver(limited, LONG_KEY)
+    for command in (f"DESTROY {LONG_KEY} g", f"DELCONSUMER {LONG_KEY} g many"):
+        assert str(limited.reply(f"XGROUP {command}")).startswith("ERR key is too long for")
+    assert limited.reply(f"XGROUP DELCONSUMER {LONG_KEY} g few") == 10
+    assert limited.reply(f"DEL {LONG_KEY}") == 1
+
+
+def test_writes_to_long_keys_that_exceed_a_batch_together_take_turns(limited: Server) -> None:
+    clients = [limited.connect() for _ in range(4)]
+    for number, client in enumerate(clients):
+        client.send(line(f"SADD {LONG_KEY}{number} " + " ".join(NAMES[:60])))
+    assert [limited.finish(client) for client in clients] == [[60]] * 4
+
+
+def test_the_slices_of_a_draft_are_shorter_for_a_long_key(limited: Server) -> None:
+    limited.reply("SADD s " + " ".join(map(str, range(1200))))
+    assert limited.reply(f"RENAME s {LONG_KEY}") == "OK"
+    assert len(limited.restarted().reply(f"SMEMBERS {LONG_KEY}")) == 1300
