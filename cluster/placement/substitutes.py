@@ -50,14 +50,17 @@ class Substitutes:
         """Returns `new` with other nodes in place of `down`.
 
         A datacenter that lacks a substitute keeps its old nodes. Returns None if that is not safe,
-        if nothing would change, or if the partition has no emptied node.
+        if no emptied node would lose its copy then, or if the partition has none.
         """
-        if all(self._current.members[node].is_taking for node in nodes_in(old)):
+        emptied = {node for node in nodes_in(old) if not self._current.members[node].is_taking}
+        if not emptied:
             return None
         lists = {name: self._find_in(name, old, replicas, down) for name, replicas in new}
         pairs = ((name, nodes or replicas_in(old, name)) for name, nodes in lists.items())
         found = tuple((name, nodes) for name, nodes in pairs if nodes)
-        if not all(lists.values()) and (found == old or not self._is_safe(old, new, found)):
+        # Without progress for a drain, successive plans could swap the leaders forever.
+        is_useful = not emptied.issubset(nodes_in(found))
+        if not all(lists.values()) and not (is_useful and self._is_safe(old, new, found)):
             return None
         self._load.update(set(nodes_in(found)).difference(nodes_in(new)))
         return found
@@ -82,10 +85,14 @@ class Substitutes:
         return tuple(sorted(held, key=lambda node: members[node].replicates is not None))
 
     def _is_safe(self, old: Placements, new: Placements, mixed: Placements) -> bool:
-        """Whether some datacenters may change while the others wait."""
+        """Whether some datacenters may change while the others wait.
+
+        A dead node must keep its place in a former datacenter. Without any, the next plan would
+        not count it, and a drain that waits for it would end with fewer copies.
+        """
         current, home = self._current, self._current.home_datacenter
         return (
             len({leading_datacenter(it, home) for it in (old, new, mixed)}) == 1
-            and all(current.members[n].datacenter == name for name, nodes in mixed for n in nodes)
+            and all(current.members[n].datacenter == name for name, nodes in old for n in nodes)
             and keeping_copies(current, old, mixed) == mixed
         )

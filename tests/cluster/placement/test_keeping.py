@@ -350,3 +350,28 @@ def test_a_node_that_changes_its_datacenter_and_dies_does_not_become_a_voter(
     current = planned_without(current, 4)
     assert not any(node_id(4) in p.voters for p in current.partitions.values())
     assert has_voters(current, 1, 2, 3) == is_draining
+
+
+def settled_without(current: ClusterMap, *down: int) -> ClusterMap:
+    live = set(current.members).difference(map(node_id, down))
+    for _ in range(8):
+        if (plan := make_cluster_plan(current, live)).is_empty:
+            return current
+        current = finish_moves(run(current, plan.command))
+        current = run(current, c.DropCopies(tuple(current.partitions), current.epoch))
+    raise AssertionError("the plans do not end")
+
+
+def test_leaders_come_to_rest_while_a_remote_drain_waits() -> None:
+    current = cluster_with("dc1", "dc1", "dc2", "dc2", "dc3", "dc3")
+    current = settled(current, c.SetCopies("dc2", 1), c.SetCopies("dc3", 2))
+    current = settled_without(run(current, *map(drain, (0, 6, 7))), 3, 5)
+    assert not current.partitions_with(node_id(0))
+
+
+@pytest.mark.parametrize("drained", [(1,), (1, 5)])
+def test_a_drain_keeps_its_voters_if_it_needs_a_dead_node_from_another_datacenter(
+    drained: tuple[int, ...],
+) -> None:
+    current = run(cluster_with(*["dc2"] * 4), restart(4, "dc1"), *map(drain, drained))
+    assert {len(p.voters) for p in settled_without(current, 4).partitions.values()} == {3}
