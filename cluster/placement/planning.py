@@ -103,7 +103,7 @@ def make_cluster_plan(
         too_small |= dict(spread).keys() - dict(new).keys()
         if new == old[number]:
             continue
-        down = set(nodes_in(new)).difference(_holders(current, partitions[number]), live)
+        down = set(nodes_in(new)).difference(partitions[number].nodes(), live)
         awaited |= down
         if not down:
             changes[number] = new
@@ -171,16 +171,6 @@ def _may_stay(current: ClusterMap, partition: MapPartition, leader: NodeId) -> b
     name = current.members[leader].datacenter
     is_chosen = not current.copies and leader in replicas_in(partition.target, name)
     return name == current.home_datacenter or is_chosen
-
-
-def _holders(current: ClusterMap, partition: MapPartition) -> set[NodeId]:
-    """Returns the nodes that a plan may use even if they are down.
-
-    A node that has changed its datacenter is new there, unless it is a voter.
-    """
-    lists = partition.placements + partition.planned
-    placed = {n for name, nodes in lists for n in nodes if current.members[n].datacenter == name}
-    return placed.union(current.voters_of(partition))
 
 
 def _lacks_voters(current: ClusterMap, placements: Placements, live: Collection[NodeId]) -> bool:

@@ -75,7 +75,7 @@ class Substitutes:
 
         domains = Domains([it for it in self._nodes if it.datacenter == name], len(replicas))
         held = [node for node in replicas if node not in down]
-        usable = [n for n in domains.nodes if n in self._live or n in replicas_in(old, name)]
+        usable = [node for node in domains.nodes if node in self._live or node in before]
         while len(held) < len(replicas):
             fitting = [node for node in usable if domains.has_room(held, node)]
             if not fitting:

@@ -340,18 +340,6 @@ def test_a_drain_that_waits_does_not_hold_up_another_datacenter(
     assert remote_counts(current) == remote_counts(before)
 
 
-@pytest.mark.parametrize("copies", [0, 1])
-@pytest.mark.parametrize("is_draining", [False, True])
-def test_a_node_that_changes_its_datacenter_and_dies_does_not_become_a_voter(
-    copies: int, is_draining: bool
-) -> None:
-    current = settled(cluster_with("dc1", "dc2", "dc2"), c.SetCopies("dc2", copies))
-    current = run(current, restart(4, "dc1"), *[drain(0)] * is_draining)
-    current = planned_without(current, 4)
-    assert not any(node_id(4) in p.voters for p in current.partitions.values())
-    assert has_voters(current, 1, 2, 3) == is_draining
-
-
 def settled_without(current: ClusterMap, *down: int) -> ClusterMap:
     live = set(current.members).difference(map(node_id, down))
     for _ in range(8):
@@ -375,3 +363,8 @@ def test_a_drain_keeps_its_voters_if_it_needs_a_dead_node_from_another_datacente
 ) -> None:
     current = run(cluster_with(*["dc2"] * 4), restart(4, "dc1"), *map(drain, drained))
     assert {len(p.voters) for p in settled_without(current, 4).partitions.values()} == {3}
+
+
+def test_a_repair_does_not_end_the_wait_for_a_dead_node_from_another_datacenter() -> None:
+    current = run(cluster_with("dc2"), restart(3, "dc1"), drain(0))
+    assert {len(p.voters) for p in settled_without(current, 0, 3).partitions.values()} == {3}
