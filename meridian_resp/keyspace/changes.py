@@ -95,8 +95,10 @@ def count_records(old: Live, change: Change, collections: Mapping[int, type[Coll
         return 0
     if isinstance(old, bytes) or old.kind != change.kind:
         old = Entry(change.kind, collections[change.kind]())
-    # A packed value may become too large, and then all its elements get records.
-    unwritten = 0 if old.generation else len(old.value)
+    # A packed value may become too large, and then all its elements get records. If it is too
+    # large already, an earlier command of this tick has counted them.
+    is_packed = not old.generation and isinstance(old.value, Collection) and is_small(old.value, 0)
+    unwritten = len(old.value) if is_packed else 0
     if isinstance(change, LongRemoval):
         return unwritten + slices.SLICE_ELEMENTS
     value = old.value.part if isinstance(old.value, Unloaded) else old.value

@@ -495,3 +495,8 @@ def test_the_slices_of_a_draft_are_shorter_for_a_long_key(limited: Server) -> No
     limited.reply("SADD s " + " ".join(map(str, range(1200))))
     assert limited.reply(f"RENAME s {LONG_KEY}") == "OK"
     assert len(limited.restarted().reply(f"SMEMBERS {LONG_KEY}")) == 1300
+
+
+def test_elements_of_the_same_tick_do_not_count_against_a_long_key(limited: Server) -> None:
+    push = f"RPUSH {LONG_KEY} " + " ".join(NAMES[:40])
+    assert limited.reply(push, push) == 80
