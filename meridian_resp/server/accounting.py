@@ -19,7 +19,7 @@ from meridian_resp.session.registry import Flag
 from meridian_resp.session.replies import PushedMessage
 from meridian_resp.session.runnable import Runnable
 from meridian_resp.session.session import Session
-from meridian_resp.session.slow_log import SlowLog, find_inner_command, redacted
+from meridian_resp.session.slow_log import SlowLog, redacted
 
 #: A monitor is disconnected if a script would raise its unsent output above this.
 MONITORED_BYTES_MAX: Final = 128 << 20
@@ -97,7 +97,8 @@ class Accounting:
         usec = int(took_s * 1e6)
         now_s = self._context.now_ms // 1000
         if 0 <= self._slow_log.threshold_usec <= usec and Flag.SKIP_SLOWLOG not in flags:
-            self._slow_log.add(now_s, usec, self._shown(arguments), session.address, session.name)
+            shown = redacted(arguments, self._original_name)
+            self._slow_log.add(now_s, usec, shown, session.address, session.name)
         if 0 < self._latency.threshold_ms <= usec // 1000:
             event = "fast-command" if Flag.FAST in flags else "command"
             self._latency.add(event, now_s, usec // 1000)
@@ -116,7 +117,7 @@ class Accounting:
             return
         now_s = self._context.now_ms / 1000
         index = session.database.index
-        shown = self._shown(arguments)
+        shown = redacted(arguments, self._original_name)
         line = PushedMessage(format_monitor_line(now_s, index, session.address, shown))
         if is_in_script:
             self._monitored_bytes += len(line)
@@ -129,15 +130,6 @@ class Accounting:
             if monitor.replies.size + self._monitored_bytes + line_bytes > MONITORED_BYTES_MAX:
                 self._output.close_later(monitor, "scripts have caused too much MONITOR output")
 
-    def _shown(self, arguments: list[bytes]) -> list[bytes]:
-        """Removes the passwords of a renamed command, which `redacted` cannot recognize."""
-        name = self._original_name(arguments[0])
-        if at := find_inner_command([name, *arguments[1:4]]):
-            name = self._original_name(arguments[at])
-        elif name == arguments[0].lower():
-            return arguments
-        return arguments[: at + 1] + redacted([name, *arguments[at + 1 :]])[1:]
-
     def _original_name(self, name: bytes) -> bytes:
         spec = self._context.commands.find(name)
-        return name if spec is None else spec.name.encode()
+        return (name if spec is None else spec.name.encode()).upper()

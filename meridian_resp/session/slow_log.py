@@ -8,7 +8,7 @@ before calling `add`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -67,12 +67,12 @@ class SlowLog:
         address: str,
         client_name: bytes,
     ) -> None:
-        """Adds a command without its secrets. If the log is full, the oldest entry is removed."""
+        """Adds a command, which must be `redacted`. A full log drops its oldest entry."""
         entry = SlowCommand(
             self.total,
             now_s,
             duration_usec,
-            tuple(cut_arguments(redacted(arguments))),
+            tuple(cut_arguments(arguments)),
             address,
             client_name,
         )
@@ -118,23 +118,25 @@ _INNER_COMMANDS: Final[dict[tuple[bytes, ...], int]] = {
 }  # fmt: skip
 
 
-def redacted(arguments: list[bytes]) -> list[bytes]:
-    """Returns the arguments without user names and passwords; the same list if there are none."""
-    if at := find_inner_command(arguments):
-        return arguments[:at] + _without_secrets(arguments[at:])
-    return _without_secrets(arguments)
+def redacted(arguments: list[bytes], original_name: Callable[[bytes], bytes]) -> list[bytes]:
+    """Returns the arguments without user names and passwords.
+
+    `original_name` returns the name that a command had before `rename-command`, in upper case.
+    """
+    at, name = 0, original_name(arguments[0])
+    while at + 2 < len(arguments):
+        if name == b"CONSISTENCY":  # dispatch has removed a valid prefix
+            lacks_level = original_name(arguments[at + 1]) == b"AUTH"
+            return _only_first(at + (2 if lacks_level else 3), arguments)
+        offset = _INNER_COMMANDS.get((name, arguments[at + 1][:16].upper()))
+        if offset is None or at + offset >= len(arguments):
+            break
+        at += offset
+        name = original_name(arguments[at])
+    return arguments[:at] + _without_secrets(name, arguments[at:])
 
 
-def find_inner_command(arguments: list[bytes]) -> int:
-    """Returns the index of the command that COMMAND GETKEYS or ACL DRYRUN examines, or 0."""
-    at = _INNER_COMMANDS.get(tuple([word[:16].upper() for word in arguments[:2]]), 0)
-    return at if at < len(arguments) else 0
-
-
-def _without_secrets(arguments: list[bytes]) -> list[bytes]:
-    word = arguments[0].upper() if len(arguments[0]) <= len(b"CONSISTENCY") else b""
-    if word == b"CONSISTENCY" and len(arguments) > 2:  # dispatch has removed a valid prefix
-        return _only_first(2 if arguments[1].upper() == b"AUTH" else 3, arguments)
+def _without_secrets(word: bytes, arguments: list[bytes]) -> list[bytes]:
     if word == b"MIGRATE":
         return _without_target_credentials(arguments)
     if word == b"AUTH":

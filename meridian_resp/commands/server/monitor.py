@@ -8,7 +8,6 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import OK, Reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Flag, Group
-from meridian_resp.session.slow_log import redacted
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -40,10 +39,10 @@ def format_monitor_line(
     """Returns the encoded MONITOR line of a command.
 
     `+1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`: Unix seconds with microseconds, database
-    and client address, then every argument quoted. Secrets are not shown.
+    and client address, then every argument quoted. The caller removes passwords.
     """
     who = f"+{now_s:.6f} [{database_index} {address}]".encode("utf-8", "surrogateescape")
-    words = b" ".join([quote(argument) for argument in redacted(arguments)])
+    words = b" ".join([quote(argument) for argument in arguments])
     return b"%b %b\r\n" % (who, words)
 
 

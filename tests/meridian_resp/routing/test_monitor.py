@@ -40,3 +40,11 @@ async def test_a_leader_shows_the_requests_of_other_nodes(
 ) -> None:
     commands = [EVAL, "MULTI", f"INCR {A}", "EXEC"]
     assert await monitored(servers, 4, commands) == "EVAL GET INCR EXEC"
+
+
+async def test_passwords_are_not_shown(servers: JoinedServers, autojump_clock: Clock) -> None:
+    monitor = servers.connect(1)
+    await monitor.ask("MONITOR")
+    await servers.ask(1, "COMMAND GETKEYS MIGRATE host 1 key 0 1 AUTH sesame")
+    (line,) = await monitor.take()
+    assert line.endswith('"AUTH" "(redacted)"')

@@ -37,7 +37,9 @@ async def test_a_transaction_is_forwarded_if_exec_is_renamed(
         assert await servers.ask(2, "MULTI", f"INCR {A}", "COMMIT") == [1]
 
 
-@pytest.mark.parametrize("outer", ["", "COMMAND GETKEYS", "ACL DRYRUN default"])
+@pytest.mark.parametrize(
+    "outer", ["", "COMMAND GETKEYS", "ACL DRYRUN default", "ACL DRYRUN default COMMAND GETKEYS"]
+)
 @pytest.mark.parametrize("renamed", ["MIGRATE", "COMMAND"])
 async def test_the_slow_log_hides_the_password_of_a_renamed_command(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, outer: str, renamed: str
@@ -49,3 +51,15 @@ async def test_the_slow_log_hides_the_password_of_a_renamed_command(
         await servers.ask(1, command)
         (entry,) = await servers.ask(1, "SLOWLOG GET 1")
         assert entry[3] == command.replace("sesame", "(redacted)").split()
+
+
+@pytest.mark.parametrize("name", ["other", "AUTH"], ids=["new name", "old name"])
+async def test_the_slow_log_hides_a_password_after_a_missing_level(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    rename(monkeypatch, b"AUTH", b"other")
+    async with joined() as servers:
+        await servers.ask(1, "CONFIG SET slowlog-log-slower-than 0")
+        await servers.ask(1, f"CONSISTENCY {name} sesame")
+        (entry,) = await servers.ask(1, "SLOWLOG GET 1")
+        assert entry[3] == ["CONSISTENCY", name, "(redacted)"]

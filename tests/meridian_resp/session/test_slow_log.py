@@ -41,12 +41,6 @@ def test_clearing_keeps_the_count() -> None:
     assert log.newest(1)[0].identifier == 2
 
 
-def test_passwords_are_not_kept() -> None:
-    log = SlowLog()
-    log.add(1, 1, [b"AUTH", b"secret"], "", b"")
-    assert log.newest(1)[0].arguments == (b"AUTH", b"(redacted)")
-
-
 def test_resizing_keeps_the_newest() -> None:
     log = filled(5)
     log.resize(2)
@@ -93,6 +87,8 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
         ("command getkeys get auth", "command getkeys get auth"),
         ("command getkeys", "command getkeys"),
         ("acl dryrun u auth p", "acl dryrun u auth (redacted)"),
+        ("command getkeys " * 3 + "auth p", "command getkeys " * 3 + "auth (redacted)"),
+        ("acl dryrun u consistency auth p", "acl dryrun u consistency auth (redacted)"),
         ("acl dryrun u", "acl dryrun u"),
         ("config set requirepass x hz 10", "config set requirepass (redacted) hz 10"),
         ("CONFIG SET hz 10 MasterAuth x", "CONFIG SET hz 10 MasterAuth (redacted)"),
@@ -115,5 +111,5 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
 def test_secrets_are_replaced_and_nothing_else(command: str, shown: str) -> None:
     words = command.encode().split()
     kept = list(words)
-    assert redacted(words) == shown.encode().split()
+    assert redacted(words, bytes.upper) == shown.encode().split()
     assert words == kept
