@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
 from meridian_resp.keyspace.slices import is_long
+from meridian_resp.keyspace.value_records import is_small
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.protocol.replies import Parts, Reply, integer
 from meridian_resp.session.outcomes import Slices
+from storage.keys import SHORT_KEY_BYTES_MAX
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Collection
@@ -115,14 +117,14 @@ def compute_draft(
     command never waits.
     """
     quick = None if is_long(size) else finish(steps)
-    if quick is not None and not (size and is_long(len(quick), quick.content_bytes)):
+    if quick is not None and not (size and _needs_draft(key, quick)):
         return quick, 0
     database, keyspace = context.database, context.keyspace
     name = _job_name(context, arguments, sources)
 
     def build() -> Steps[tuple[Collection, int]]:
         built = (yield from steps) if quick is None else quick
-        if not is_long(len(built), built.content_bytes):
+        if not _needs_draft(key, built):
             return built, 0
         keyspace.check_length(key)
         return built, (yield from keyspace.large.write_draft(name, database, key, built))
@@ -139,12 +141,19 @@ def draft_of(
     `Effects.put`. For a small value it returns 0, and the elements are written at the end of the
     tick.
     """
-    if not is_long(len(value), value.content_bytes):
+    if not _needs_draft(key, value):
         return 0
     context.keyspace.check_length(key)
     name = _job_name(context, arguments, ())
     steps = context.keyspace.large.write_draft(name, target, key, value)
     return _result(context, name, arguments[1:2], steps, target)
+
+
+def _needs_draft(key: bytes, value: Collection) -> bool:
+    size = value.content_bytes
+    if len(key) > SHORT_KEY_BYTES_MAX and not is_small(value, 0):
+        size += len(value) * len(key)  # each record repeats the key
+    return is_long(len(value), size)
 
 
 def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]) -> Hashable:

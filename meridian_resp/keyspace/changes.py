@@ -104,6 +104,8 @@ def count_records(old: Live, change: Change, collections: Mapping[int, type[Coll
     value = old.value.part if isinstance(old.value, Unloaded) else old.value
     if not isinstance(value, Collection):  # it has expired, so the handler has not opened it
         value = collections[change.kind]()
+    if is_packed and not value.may_grow(change.change):
+        return 0
     return unwritten + value.count_records(change.change)
 
 

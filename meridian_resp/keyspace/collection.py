@@ -79,6 +79,10 @@ class Collection(abc.ABC):
         """Estimates how many elements `apply` would write or delete."""
         return len(change) if isinstance(change, dict) else 1
 
+    def may_grow(self, change: OwnChange) -> bool:
+        """Returns False if `apply` is known to only remove elements."""
+        return not isinstance(change, dict) or any(new is not None for new in change.values())
+
     def remove_range(self, index: int, count: int) -> None:
         """Removes consecutive elements of a list, sorted set or stream. Call `prepare` first."""
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")

@@ -120,6 +120,11 @@ class List(Collection):
             for one in change
         )
 
+    def may_grow(self, change: AtEnd | Sequence[Splice | Removal]) -> bool:
+        if isinstance(change, AtEnd):
+            return change.element is not None
+        return any(isinstance(one, Splice) and one.added for one in change)
+
     def _apply_each(self, change: Sequence[Splice | Removal]) -> None:
         for one in change:
             if isinstance(one, Splice):

@@ -62,6 +62,9 @@ class Set(Collection):
         #: Made when first needed.
         self._access: ElementAccess | None = None
 
+    def may_grow(self, change: Mapping[bytes, bool]) -> bool:
+        return any(change.values())
+
     def apply(self, change: Mapping[bytes, bool]) -> None:
         """Adds the members with True; removes those with False."""
         if self.changes is not None:

@@ -91,6 +91,9 @@ class SortedSet(Collection):
         else:
             self._update(change)
 
+    def may_grow(self, change: Mapping[bytes, float | None] | int) -> bool:
+        return not isinstance(change, int) and super().may_grow(change)
+
     def _pop(self, rank: int) -> None:
         assert self._order is not None, "the handler has read the member"
         member = self._order.pop(rank)[SCORE_BYTES:]

@@ -438,6 +438,7 @@ def test_a_pop_of_most_of_a_set_writes_only_the_rest(server: Server, left: int) 
 #: 60 copies of this key are within the limit of the fixture `limited`, and 70 are not.
 LONG_KEY = "k" * 10_000
 WORDS = " ".join(NAMES)
+NUMBERS = " ".join(map(str, range(120)))
 PAIRS = " ".join(f"{number} {number}" for number in range(120))
 
 
@@ -500,3 +501,33 @@ def test_the_slices_of_a_draft_are_shorter_for_a_long_key(limited: Server) -> No
 def test_elements_of_the_same_tick_do_not_count_against_a_long_key(limited: Server) -> None:
     push = f"RPUSH {LONG_KEY} " + " ".join(NAMES[:40])
     assert limited.reply(push, push) == 80
+
+
+@pytest.mark.parametrize("command", ["RENAME s KEY", "COPY s KEY", "SUNIONSTORE KEY s"])
+def test_a_whole_value_for_a_long_key_is_written_in_slices(limited: Server, command: str) -> None:
+    members = set(limited.reply(f"SADD s {NUMBERS}", "SMEMBERS s"))
+    assert limited.reply(command.replace("KEY", LONG_KEY)) in ("OK", 1, len(members))
+    assert set(limited.restarted().reply(f"SMEMBERS {LONG_KEY}")) == members
+
+
+@pytest.mark.parametrize(
+    ("filling", "removal", "growth"),
+    [
+        (f"RPUSH KEY {NUMBERS}", "LPOP KEY", "RPUSH KEY"),
+        (f"RPUSH KEY {NUMBERS}", "LREM KEY 0 1", "LSET KEY 0"),
+        (f"RPUSH KEY {NUMBERS}", "LTRIM KEY 1 -2", "RPUSH KEY a"),
+        (f"SADD KEY {NUMBERS}", "SREM KEY 1", "SADD KEY"),
+        (f"HSET KEY {PAIRS}", "HDEL KEY 1", "HSET KEY empty"),
+        (f"ZADD KEY {PAIRS}", "ZREM KEY 1", "ZADD KEY 0"),
+        (f"ZADD KEY {PAIRS}", "ZPOPMIN KEY", "ZADD KEY 1"),
+    ],
+    ids=lambda text: text.split()[0],
+)
+def test_a_packed_value_of_a_long_key_can_always_shrink(
+    limited: Server, monkeypatch: pytest.MonkeyPatch, filling: str, removal: str, growth: str
+) -> None:
+    monkeypatch.setattr(value_records, "PACKED_BYTES_MAX", 2000)
+    assert limited.reply(filling, filling.replace("KEY", "a"), f"RENAME a {LONG_KEY}") == "OK"
+    assert limited.reply(removal.replace("KEY", LONG_KEY)) == limited.reply(removal)
+    refusal = limited.reply(f"{growth} {'x' * 2000}".replace("KEY", LONG_KEY))
+    assert str(refusal).startswith("ERR key is too long for")
