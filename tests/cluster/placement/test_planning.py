@@ -2,15 +2,16 @@ from __future__ import annotations
 
 from random import Random
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from cluster.identity import ClusterId, Generation
+from cluster.identity import ClusterId, Generation, NodeId
 from cluster.membership.events import MemberView
 from cluster.membership.messages import MemberStatus
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata import commands as c
+from cluster.metadata.partition_changes import CHECKING_PROTOCOL
 from cluster.metadata.values import Claim, ClusterMap, MemberState, leader_in
 from cluster.metadata.views import SlotView
 from cluster.placement.planning import live_members, make_cluster_plan, moves_to_start, replacement
@@ -38,20 +39,36 @@ def settle(current: ClusterMap) -> ClusterMap:
     raise AssertionError("the plans do not converge")
 
 
+def upgraded(current: ClusterMap, protocol: int) -> ClusterMap:
+    members = {node: replace(it, protocol_max=protocol) for node, it in current.members.items()}
+    return replace(current, members=members, protocol=protocol)
+
+
+def misplaced(current: ClusterMap, number: int) -> set[NodeId]:
+    """Returns the nodes of a partition that have changed their datacenter."""
+    target, members = current.partitions[number].target, current.members
+    return {node for name, nodes in target for node in nodes if members[node].datacenter != name}
+
+
 @settings(max_examples=effort(15, 500), deadline=None)
-@given(st.integers(0, 2**32))
-def test_plans_converge_from_any_map(seed: int) -> None:
-    before = grown_map(Random(seed))
+@given(st.integers(0, 2**32), st.sampled_from([1, CHECKING_PROTOCOL]))
+@example(733, 1).via("a drain waits for a voter that has changed its datacenter")
+@example(244, 1).via("a drain of the home waits, because the other datacenter is too small")
+@example(85, 1).via("a pinned leader has changed its datacenter")
+def test_plans_converge_from_any_map(seed: int, protocol: int) -> None:
+    before = upgraded(grown_map(Random(seed)), protocol)
     after = settle(before)
     assert after.unassigned_slots() == before.unassigned_slots()
-    active = {
-        n for n, m in after.members.items() if m.is_storage and m.state is MemberState.ACTIVE
-    }
+    active = {node for node, member in after.members.items() if member.is_taking}
+    notes = " ".join(make_cluster_plan(after, after.members).notes)
     for number, partition in before.partitions.items():
-        assert not active or after.partitions[number].nodes() <= active
+        settled = after.partitions[number]
+        if active and not settled.nodes() <= active:
+            assert misplaced(after, number) or active.isdisjoint(settled.voters)
+            assert "partitions wait" in notes
         owner = leader_in(partition.target, before.home_datacenter)
         if partition.is_pinned and owner in active and not before.members[owner].replicates:
-            assert after.leader_of(number) == owner
+            assert after.leader_of(number) == owner or owner in misplaced(before, number)
 
 
 def test_first_maps_and_committed_plans_leave_nothing_to_do() -> None:
