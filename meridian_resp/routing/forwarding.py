@@ -425,6 +425,10 @@ class Forwarding:
         del self._in_flight[request.message.number]
         request.route.peer.request_bytes -= request.size
         if request.may_repeat:
+            if not request.route.peer.is_closed:
+                # This peer may lead again. Its late refusal must not count for the next attempt.
+                self._last_number += 1
+                request.message = replace(request.message, number=self._last_number)
             self._park_again(request)
             return
         self._lost += 1

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import pytest
 import trio
+from attrs import evolve
 from trio.abc import Clock
 
 from cluster.slots import slot_of
+from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
 
@@ -50,6 +53,36 @@ async def test_a_read_is_not_sent_again_after_a_later_one_was_answered(
     servers.heal()
     first, second = await client.replies(2)
     assert first.startswith("CLUSTERDOWN") and second == "old"
+
+
+async def test_the_refusal_of_an_earlier_attempt_does_not_put_a_read_behind_a_write(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4, cluster_forward_timeout_ms=30_000) as servers:
+        client, maps = servers.connect(4), Maps.starting_with(servers.map)
+        for server in servers.running.values():
+            state = server.serving.replicas.core.state
+            state.options = evolve(state.options, hand_back_after_s=0.1)
+
+        async def lead(*voters: int) -> None:
+            maps.move(1, map(node_id, voters))
+            servers.set_map(maps.newest)
+            await trio.sleep(3)
+            assert servers[voters[0]].serving.replicas.core.groups[1].is_serving
+
+        await client.ask(f"SET {A} old")
+        servers.held |= {(4, 1), (1, 4), (4, 2)}
+        client.send(f"GET {A}")
+        await lead(2, 1, 3)
+        servers.held.remove((1, 4))
+        await lead(1, 2, 3)
+        servers.held.remove((4, 2))  # server 2 refuses, so server 1 gets the read a second time
+        client.send(f"SET {A} new")
+        await trio.sleep(0.5)
+        servers.heal()
+        await trio.sleep(0.5)
+        await lead(3, 1, 2)
+        assert await client.replies(2) == ["old", "OK"]
 
 
 async def test_a_read_does_not_overtake_a_write_after_a_later_request_has_ended(
