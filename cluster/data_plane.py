@@ -65,7 +65,10 @@ class DataPort(Protocol):
         """Returns the number of keys in all copies on this node."""
 
     def copies(self) -> list[SlotSet]:
-        """Returns the slots of each copy on this node; nothing if all copies are empty."""
+        """Returns the slots of each copy on this node; nothing if all copies are empty.
+
+        Each part of a split that is not applied yet counts as a copy.
+        """
 
     def verify_former_copies(self, cluster: str | None) -> None:
         """Makes sure that copies from another cluster count as empty only if they are.

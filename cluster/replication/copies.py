@@ -8,7 +8,6 @@ has acknowledged.
 from __future__ import annotations
 
 import zlib
-from itertools import takewhile
 
 import attrs
 from msgspec.structs import replace
@@ -21,7 +20,7 @@ from cluster.replication.messages import Damaged
 from cluster.replication.remainders import apply_splits, find_remainders, needs_remainder
 from cluster.replication.state import NodeState
 from cluster.slots import SlotSet
-from storage.entry_format import EntryKind, KeyCounts
+from storage.entry_format import KeyCounts
 from storage.errors import StorageError
 from storage.group_log import GroupLog
 from storage.group_state import GroupState, Slots, share_counts
@@ -56,8 +55,10 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
             if save <= state.saved_number and number not in kept:
                 _drop(state, state.store.logs[number])
         states = _first_states(state, layout, adopted)
-        former = [log for log in state.store.logs.values() if log.cluster != layout.cluster]
+        former = _find_former(state, layout)
         if any(log.expects_keys for log in former):
+            _apply_former(state, former)
+            former = _find_former(state, layout)
             inherited = _inherited_states(state, former, states)
             if not inherited:
                 return  # the node has no storage role; its keys must not be deleted
@@ -67,6 +68,15 @@ def create_copies(state: NodeState, layout: Layout, adopted: Adopted | None) -> 
             state.attach_all()
     except StorageError:
         state.review(state.options.retry_s)
+
+
+def slots_after_splits(log: GroupLog) -> list[SlotSet]:
+    """Returns the slots of a copy, divided by the splits that are not applied yet."""
+    pieces = [SlotSet(log.slots)]
+    for split in log.waiting_splits():
+        parts = [SlotSet(part.slots) for part in split.parts]
+        pieces[:1] = [*parts, pieces[0] - SlotSet.union(parts)]
+    return [piece for piece in pieces if piece]
 
 
 def _drop(state: NodeState, log: GroupLog) -> None:
@@ -170,6 +180,27 @@ def _first_states(
     }
 
 
+def _find_former(state: NodeState, layout: Layout) -> list[GroupLog]:
+    return [log for log in state.store.logs.values() if log.cluster != layout.cluster]
+
+
+def _apply_former(state: NodeState, former: list[GroupLog]) -> None:
+    """Applies all entries: they may have been acknowledged, and no leader will commit them.
+
+    Slots that a split gives to no group get a copy with an unused number, so their keys stay.
+    """
+    store = state.store
+    named = [part.group for log in former for it in log.waiting_splits() for part in it.parts]
+    for log in former:
+        for split in log.waiting_splits():
+            store.apply(log, split.at - 1)
+            if left := SlotSet(log.slots) - SlotSet.union(SlotSet(p.slots) for p in split.parts):
+                counts = share_counts(log.counts, [left.ranges, log.slots])[0]
+                kept = replace(log.state(), slots=left.ranges, counts=counts, is_estimate=True)
+                store.shed(log, {max(*store.logs, *named) + 1: kept})
+        store.apply(log, log.last)
+
+
 def _inherited_states(
     state: NodeState, former: list[GroupLog], states: dict[int, GroupState]
 ) -> dict[int, GroupState]:
@@ -180,9 +211,6 @@ def _inherited_states(
     """
     inherited = {}
     for log in former:
-        # These entries may have been acknowledged, and no leader will ever commit them.
-        waiting = list(takewhile(lambda entry: entry[4] != EntryKind.SPLIT, log.waiting))
-        state.store.apply(log, log.applied + len(waiting))
         heirs = {
             number: new
             for number, new in states.items()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from cluster.errors import ClusterStopped
 from cluster.identity import NodeId
+from cluster.replication.copies import slots_after_splits
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport, PartitionReport
 from cluster.slots import SlotSet
@@ -47,7 +48,7 @@ class SlotData:
     def copies(self) -> list[SlotSet]:
         logs = self._engine.groups.logs.values()
         has_keys = any(log.expects_keys for log in logs)
-        return [SlotSet(log.slots) for log in logs if has_keys]
+        return [slots for log in logs if has_keys for slots in slots_after_splits(log)]
 
     def verify_former_copies(self, cluster: str | None) -> None:
         groups = self._engine.groups
