@@ -59,6 +59,7 @@ _ARGUMENTS_MAX: Final = 16384
 #: FT.INFO works on a new index for this many slices, so that a small one is complete.
 _INFO_SLICES: Final = 50
 _UNKNOWN_INDEX: Final = "Unknown index name"
+_ALIAS_CHANGED: Final = "TRYAGAIN Another client has changed the alias"
 _NO_PERMISSION: Final = "NOPERM this user has no permissions to access all keys of the index"
 
 
@@ -181,9 +182,10 @@ class Operations:
     def _redefine(self, definition: Definition, arguments: tuple[bytes, ...]) -> Outcome:
         if len(arguments) + 2 > _ARGUMENTS_MAX:  # a restore sends them all with FT.CREATE
             raise CommandError(f"ERR A definition may have at most {_ARGUMENTS_MAX} arguments")
+        name = self._command[1][1]
 
         def edit(sources: dict[str, bytes]) -> None:
-            aliases = _unchanged(definition, sources).aliases
+            aliases = _resolved(name, definition, sources).aliases
             sources[_text(definition.name)] = Stored(arguments, aliases).encode()
 
         return self._change(edit)
@@ -210,7 +212,7 @@ class Operations:
                 raise CommandError("Alias does not exist")
             if owner is not None:
                 if old is None or owner != _text(old.name):
-                    raise CommandError("TRYAGAIN Another client has changed the alias")
+                    raise CommandError(_ALIAS_CHANGED)
                 stored = _unchanged(old, sources)
                 others = tuple([one for one in stored.aliases if one != alias])
                 sources[owner] = Stored(stored.arguments, others).encode()
@@ -233,7 +235,8 @@ class Operations:
         definition = self._find(arguments[1], "Unknown Index name", READ | WRITE * deletes)
 
         def edit(sources: dict[str, bytes]) -> None:
-            _unchanged(definition, sources)
+            # After DD has deleted the documents, their index is dropped even if the alias moves.
+            _resolved(definition.name if deletes else arguments[1], definition, sources)
             del sources[_text(definition.name)]
 
         if not deletes:
@@ -246,11 +249,18 @@ class Operations:
             yield from ()
             return self._change(edit)
 
+        def check(sources: _Sources) -> _Sources:
+            _resolved(arguments[1], definition, sources)
+            return sources
+
         outcome = self._cover(
             definition, lambda database: self._delete(definition, database, budget), int, finish
         )
         if isinstance(outcome, Later):
-            outcome.work = partial(_drop_in_cluster, outcome.work)
+            # An empty change is committed only if this node has the current definitions.
+            confirmation = self._store.change(check, OK)
+            assert isinstance(confirmation, Later), "a cluster must wait for a change"
+            outcome.work = partial(_drop_in_cluster, confirmation, outcome.work)
         return outcome
 
     def _delete(
@@ -487,8 +497,9 @@ class Operations:
         return Parts([b"*2\r\n", *reply.pieces, end])
 
 
-async def _drop_in_cluster(drop: Callable[[], Awaitable[Reply]]) -> Reply:
-    """Turns each refusal into UNKNOWN, because documents may have been deleted before it."""
+async def _drop_in_cluster(confirmation: Later, drop: Callable[[], Awaitable[Reply]]) -> Reply:
+    """Turns each refusal of `drop` into UNKNOWN, because it may have deleted documents."""
+    await confirmation.work()
     try:
         return await drop()
     except CommandError as failure:
@@ -525,4 +536,12 @@ def _unchanged(definition: Definition, sources: _Sources) -> Stored:
     stored = decode_stored(source)
     if stored.arguments != definition.stored.arguments:
         raise CommandError("TRYAGAIN Another client has changed the index at the same time")
+    return stored
+
+
+def _resolved(name: bytes, definition: Definition, sources: _Sources) -> Stored:
+    """Like `_unchanged`. If `name` is an alias, it must still belong to the definition."""
+    stored = _unchanged(definition, sources)
+    if name != definition.name and name not in stored.aliases:
+        raise CommandError(_ALIAS_CHANGED)
     return stored

@@ -14,6 +14,7 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
+from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import OUTDATED
 from cluster.requests import ClusterRequestRefused
 from meridian_resp.search import arguments, operations
@@ -358,8 +359,35 @@ async def test_a_drop_that_cannot_remove_the_definition_admits_the_deleted_docum
     indexed: JoinedServers, autojump_clock: Clock
 ) -> None:
     def refuse(asked: object) -> None:
-        raise ClusterRequestRefused(OUTDATED)
+        if isinstance(asked, ChangeLibraries) and asked.changes:
+            raise ClusterRequestRefused(OUTDATED)
 
     indexed[4].cluster.on_request = refuse
     reply, count = await indexed.connect(4).pipeline("FT.DROPINDEX i DD", f"EXISTS {A}")
     assert count == 0 and reply.startswith("UNKNOWN") and "nothing was done" not in reply, reply
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@pytest.mark.parametrize(
+    "change", ["FT.DROPINDEX spare DD", "FT.DROPINDEX spare", "FT.ALTER spare SCHEMA ADD t TEXT"]
+)
+async def test_a_node_with_an_old_map_does_not_change_the_former_target_of_an_alias(
+    indexed: JoinedServers, autojump_clock: Clock, is_cut_off: bool, change: str
+) -> None:
+    await indexed.ask(1, "FT.CREATE j PREFIX 1 other SCHEMA n NUMERIC", "FT.ALIASADD spare i")
+    old, port = indexed.map, indexed[4].cluster
+    assert await indexed.ask(1, "FT.ALIASUPDATE spare j") == "OK"
+    port.set_map(old)
+
+    def refuse(asked: object) -> None:
+        if is_cut_off:
+            raise ClusterRequestRefused("CLUSTERDOWN The metadata log has no leader")
+        port.set_map(indexed.map)
+        indexed.commit_libraries_at_once()
+        raise ClusterRequestRefused(OUTDATED)
+
+    port.on_request = refuse
+    reply, count = await indexed.connect(4).pipeline(change, f"EXISTS {A}")
+    assert (reply.split()[0], count) == ("CLUSTERDOWN" if is_cut_off else "TRYAGAIN", 1)
+    if not is_cut_off:
+        assert await indexed.ask(4, "FT.DROPINDEX spare DD", "FT._LIST") == ["i"]
