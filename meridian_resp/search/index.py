@@ -245,6 +245,9 @@ def _read_now(
     if isinstance(value, Document):
         return Content({}, value.text, live.expire_at_ms)
     assert isinstance(value, Hash)
+    if database.state.now_ms < live.fields_due_ms != value.first_expiry_ms:
+        # The clock was set back, and storage still has fields that the cached hash has dropped.
+        database.state.with_hidden_fields.add((database, key))
     if names is not None:
         fields = {name: one for name in names if (one := value.fields.get(name)) is not None}
     elif len(value) <= _WHOLE_FIELDS_MAX:

@@ -340,7 +340,9 @@ class Replaying:
             database, key = state.with_hidden_fields.pop()
             state.jobs.changed(database, key)
             live = database.find_cached(key)
-            database.forget(key)
+            # Uncommitted values must stay cached. An index that reads the key adds it again.
+            if database.log is None or not database.log.waiting:
+                database.forget(key)
             # After the clock was set back, the fields exist again.
             is_due = isinstance(live, Entry) and live.fields_due_ms <= state.now_ms
             if state.on_undone is not None and not is_due:

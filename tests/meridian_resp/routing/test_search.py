@@ -391,3 +391,20 @@ async def test_a_node_with_an_old_map_does_not_change_the_former_target_of_an_al
     assert (reply.split()[0], count) == ("CLUSTERDOWN" if is_cut_off else "TRYAGAIN", 1)
     if not is_cut_off:
         assert await indexed.ask(4, "FT.DROPINDEX spare DD", "FT._LIST") == ["i"]
+
+
+async def test_a_hash_with_hidden_fields_stays_cached_until_its_write_is_committed(
+    indexed: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader, later_ms = indexed[1], indexed[1].io.wall_ms() + 3_600_000
+    await indexed.ask(1, f"HSET {A} g old", f"HEXPIRE {A} 60 FIELDS 1 n")
+    await indexed.ask(1, "CLIENT PAUSE 9000000 WRITE")
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.io, "wall_ms", lambda: later_ms)
+        await indexed.ask(1, ALL)
+    await indexed.ask(1, ALL, "CLIENT UNPAUSE")
+    indexed.isolate(1)
+    assert await indexed.ask(1, f"CONSISTENCY ONE HSET {A} g new") == 0
+    assert leader.node.keyspace.state.with_hidden_fields
+    leader.node.primary.beat()
+    assert await indexed.ask(1, f"CONSISTENCY ONE HGET {A} g") == "new"

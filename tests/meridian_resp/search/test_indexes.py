@@ -90,6 +90,24 @@ def test_a_document_returns_with_its_key_when_the_clock_is_set_back() -> None:
     assert client.keys("*") == "d:0 d:1"
 
 
+@pytest.mark.parametrize("is_evicted", [False, True])
+def test_a_field_that_expired_in_a_pause_returns_when_the_clock_is_set_back(
+    is_evicted: bool,
+) -> None:
+    client = Searcher()
+    client.ask("FT.CREATE i SCHEMA n NUMERIC", "HSET h n 2 other 1", "HEXPIRE h 60 FIELDS 1 n")
+    client.ask("CLIENT PAUSE 9000000 WRITE")
+    client.server.pass_s(3600)
+    assert client.keys("@n:[2 2]") == ""
+    client.server.pass_s(-3600)
+    client.keys("*")  # builds the index again, from the cached hash
+    client.ask("CLIENT UNPAUSE")
+    if is_evicted:
+        client.server.node.keyspace.databases[0].forget(b"h")
+    client.server.node.primary.beat()
+    assert (client.ask("HGET h n"), client.keys("@n:[2 2]")) == ("2", "h")
+
+
 def test_synonyms() -> None:
     client = Searcher()
     client.ask("HSET a t 'small boy'", "HSET b t kid", "HSET c t goat")
