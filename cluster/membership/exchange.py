@@ -58,6 +58,7 @@ class Exchange:
         self._claims = claims
         self._seeds: dict[Endpoint, None] = {}
         self._joins: dict[Endpoint, _Join] = {}
+        self._is_reminder_set = False
         random = local.rng.random
         local.timers.at(now + random() * local.options.sync_interval_s, self._begin)
         local.timers.at(now + random() * local.options.reconnect_interval_s, self._reconnect)
@@ -113,6 +114,9 @@ class Exchange:
             # The sender considered this node dead, so gossip may not reach it. Send the refutation
             # directly.
             self._local.send_stream(source, self._local.member.claim)
+        if not self._is_reminder_set and self._find_admitters():
+            self._is_reminder_set = True
+            self._local.timers.at(now + self._local.options.admission_wait_s, self._remind)
         self._local.count("syncs")
 
     def foreign(self, messages: Sequence[Message], source: Endpoint) -> None:
@@ -136,6 +140,19 @@ class Exchange:
             return
         for member in local.table.pick(1, self._is_other_live):
             local.send_stream(member.endpoint, SyncDigest(local.table.digests(now)))
+
+    def _remind(self, now: float) -> None:
+        """Runs once. Only the metadata leader admits a node, and gossip may have missed it."""
+        for member in self._find_admitters():
+            self.with_node(member.endpoint, now)
+
+    def _find_admitters(self) -> list[Member]:
+        """Returns the live members of a small cluster, if this node is not in one yet."""
+        local = self._local
+        is_small = local.table.live_count <= local.options.sync_scale_nodes
+        if local.member.cluster is not None or local.is_leaving or not is_small:
+            return []
+        return [one for one in local.table if one.cluster is not None and one.status.is_live]
 
     def _reconnect(self, now: float) -> None:
         local, options = self._local, self._local.options

@@ -32,6 +32,7 @@ class SwimOptions:
         reconnect_interval_s: time between attempts to reach dead nodes or seeds.
         join_retry_s: delay before the first retry of a join; it doubles each time.
         join_attempts_max: attempts per endpoint before a join fails.
+        admission_wait_s: a new node that is not admitted in this time contacts all members.
         leave_timeout_s: longest time to gossip a leave.
         dead_retention_s: how long dead and left nodes stay in the table.
         quarantine_s: default for how long a removed id is rejected.
@@ -60,6 +61,7 @@ class SwimOptions:
     reconnect_interval_s: float = 30.0
     join_retry_s: float = 1.0
     join_attempts_max: int = 8
+    admission_wait_s: float = 4.0
     leave_timeout_s: float = 5.0
     dead_retention_s: float = 24 * 3600.0
     quarantine_s: float = 24 * 3600.0

@@ -192,3 +192,14 @@ def test_a_join_advises_no_removal_of_a_node_that_was_in_another_cluster_before(
     join = r.Meet((fresh.port.endpoint, second.port.endpoint), needs_answer=True)
     text = world.refused(first, join)
     assert "another cluster" in text and "Both clusters may list" not in text
+
+
+def test_a_meet_does_not_wait_for_the_periodic_exchange_if_gossip_misses_the_leader() -> None:
+    swim = SwimOptions(retransmit_multiplier=1)
+    world = CalmWorld(1, options=ControlOptions(swim=swim, is_auto_rebalance=False))
+    world.must(world.machines[0], r.Form())
+    for _ in range(7):
+        endpoint = world.machines[-1].port.endpoint
+        world.machines.append(world.world.add(world.options))
+        world.must(world.machines[-1], r.Meet((endpoint,)))
+        world.run_until(lambda: world.machines[-1].map is not None, within_s=10)
