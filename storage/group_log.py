@@ -144,7 +144,10 @@ class GroupLog:
     @property
     def expects_keys(self) -> bool:
         """False if the counts are not estimates, and are 0 now and after the waiting entries."""
-        return self.counts.keys > 0 or self.is_estimate or self.last_counts().keys > 0
+        if self.counts.keys > 0 or self.is_estimate or self.last_counts().keys > 0:
+            return True
+        # The counts after a split cover only the first part.
+        return any(self.last_counts(split.at).keys > 0 for split in self.waiting_splits())
 
     @property
     def configuration(self) -> tuple[int, bytes]:
@@ -217,9 +220,10 @@ class GroupLog:
                 self._counts, self.is_estimate = entry[HEADER_BYTES:], False
         return entries
 
-    def last_counts(self) -> KeyCounts:
-        """Returns the key counts as of `last`, ignoring waiting splits and recounts."""
-        for entry in reversed(self.waiting):
+    def last_counts(self, index: int | None = None) -> KeyCounts:
+        """Returns the key counts as of `index` or `last`, ignoring waiting splits and recounts."""
+        skipped = 0 if index is None else self.last - index
+        for entry in islice(reversed(self.waiting), skipped, None):
             if entry[4] == _EFFECTS and entry[HEADER_BYTES]:
                 return KeyCounts(*COUNTS.unpack_from(entry, _COUNTS_AT))
         return self.counts

@@ -85,3 +85,24 @@ async def test_writes_after_a_split_that_is_not_applied_are_kept(
         assert await servers.ask(3, "DBSIZE") == 3 - is_flushed
         servers.kill(3)
         await servers.start(3)
+
+
+async def test_a_copy_is_not_empty_if_a_waiting_split_gives_its_only_key_to_another_part(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.held.add((1, 3))
+    await servers.ask(1, f"SET {SPLIT_OFF} 2")
+    maps = Maps.starting_with(servers.map)
+    maps.split(1)
+    servers.set_map(maps.newest)
+    await trio.sleep(0.1)
+    await servers.ask(1, f"SET {LATER} 3")
+    assert await servers.ask(1, f"DEL {LATER}") == 1
+    await kill_before_commit_is_logged(servers)
+
+    await servers.start(3, is_confirmed=False)
+    log = servers[3].engine.groups.logs[1]
+    assert log.counts.keys == log.last_counts().keys == 0
+    form(servers)
+    await trio.sleep(5)
+    assert await servers.ask(3, f"MGET {SPLIT_OFF} {LATER}") == ["2", None]
