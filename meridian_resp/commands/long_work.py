@@ -126,7 +126,7 @@ def compute_draft(
         built = (yield from steps) if quick is None else quick
         if not _needs_draft(key, built):
             return built, 0
-        keyspace.check_length(key)
+        keyspace.check_draft(database, key, len(built))
         return built, (yield from keyspace.large.write_draft(name, database, key, built))
 
     return _result(context, name, sources, build(), database)
@@ -143,7 +143,7 @@ def draft_of(
     """
     if not _needs_draft(key, value):
         return 0
-    context.keyspace.check_length(key)
+    context.keyspace.check_draft(target, key, len(value))
     name = _job_name(context, arguments, ())
     steps = context.keyspace.large.write_draft(name, target, key, value)
     return _result(context, name, arguments[1:2], steps, target)

@@ -333,6 +333,18 @@ class Keyspace:
                 raise NextTick
         state.long_bytes += size
 
+    def check_draft(self, database: Database, key: bytes, count: int) -> None:
+        """Raises CommandError if a key is too long for a draft of `count` elements.
+
+        A script or transaction writes all slices in one tick, so they count together.
+        """
+        self.check_length(key)
+        state = self.state
+        if state.is_counting and state.keeps_expired is None and len(key) > SHORT_KEY_BYTES_MAX:
+            size = count * len(database.storage_key(key))
+            if size > _REPEATED_KEY_BYTES_MAX:
+                raise CommandError(key_repeated(size, _REPEATED_KEY_BYTES_MAX))
+
     def check_length(self, key: bytes) -> None:
         """Raises CommandError if a key is too long to be written."""
         if len(key) > self.key_bytes_max:

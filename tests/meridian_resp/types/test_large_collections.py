@@ -531,3 +531,14 @@ def test_a_packed_value_of_a_long_key_can_always_shrink(
     assert limited.reply(removal.replace("KEY", LONG_KEY)) == limited.reply(removal)
     refusal = limited.reply(f"{growth} {'x' * 2000}".replace("KEY", LONG_KEY))
     assert str(refusal).startswith("ERR key is too long for")
+
+
+@pytest.mark.parametrize("added", [20, 1200])
+@pytest.mark.parametrize("command", ["RENAME s KEY", "COPY s KEY", "SUNIONSTORE KEY s"])
+def test_a_whole_value_for_a_long_key_is_refused_alone_in_a_transaction(
+    limited: Server, command: str, added: int
+) -> None:
+    limited.reply("SADD s " + " ".join(map(str, range(added))))
+    replies = limited.reply("MULTI", "SET other 1", command.replace("KEY", LONG_KEY), "EXEC")
+    assert str(replies).count("ERR key is too long for") == 1
+    assert limited.restarted().reply(f"EXISTS other s {LONG_KEY}") == 2
