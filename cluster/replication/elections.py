@@ -8,6 +8,7 @@ here.
 from __future__ import annotations
 
 from cluster.raft import Role
+from cluster.replication.configuration import Configuration, Quorum
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import (
@@ -208,7 +209,12 @@ def has_won(group: Group) -> bool:
         return False
     # An older copy of a directory may have lost the entries that added the map's voters.
     later = set(target.reported) - target.removed if group.is_outdated else ()
-    for voters, majority in group.quorum.sets:
+    sets = group.quorum.sets
+    if later:
+        # After a recovery, a log can have a new term and still list former voters. Their floors
+        # are from earlier terms, so they would elect it beside the leader of the map's voters.
+        sets += Quorum.of(Configuration(target.reported), target.removed).sets
+    for voters, majority in sets:
         unmarked = sum([not votes.get(name, True) for name in voters])
         if unmarked < majority and not votes.keys() >= {*voters, *later}:
             return False

@@ -202,6 +202,42 @@ def restore(script: Script, name: str, backup: Disk) -> None:
     script.start(name)
 
 
+def restore_together(script: Script, backups: dict[str, Disk]) -> None:
+    """Accepts all older copies before it starts any of them."""
+    for name, disk in backups.items():
+        script.kill(name, "")
+        script.disks[name] = disk
+        assert isinstance(script.maps, DatacenterMaps) and script.maps.apply(AcceptOldCopy(name))
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.checkers.has_old_copies = True
+    for name, disk in backups.items():
+        disk.epoch = script.maps.newest.epoch
+        script.start(name)
+
+
+def test_a_former_voter_elects_no_log_that_lacks_the_voters_after_a_restore() -> None:
+    """B has the first entry after the restore, so its log reaches C's floor and still lists C."""
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["ABC"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1", need=3)
+    backups = {name: script.back_up(name) for name in "ABD"}
+    for name in backups:
+        script.start(name)
+    maps.move(1, "ABD")
+    maps.do_duties({})
+    assert script.is_healed()
+    restore_together(script, backups)
+    assert script.run_ticks("BCDA", until=lambda: script.leads("A"))
+    script.cut("AB", "BA", "DB", "BD", "AC", "CA")
+    assert script.run_ticks(until=lambda: maps.newest.partitions[1].voters == tuple("ABD"))
+    script.write(b"2")
+    assert script.group("B").configuration.voters == tuple("ABC")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.stalled.clear()
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3
+
+
 @pytest.mark.parametrize("voters", ["AB", "ABC"])
 def test_an_old_copy_of_the_only_voter_does_not_replace_the_later_voters(voters: str) -> None:
     maps = DatacenterMaps(datacenter_map({"dc1": voters}, ["A"]))
