@@ -38,6 +38,8 @@ from cluster.metadata.values import (
 MEMBERS_MAX = 1000
 #: The first protocol version in which `AcceptOldCopy` changes the voters of partitions.
 _OLD_VOTERS_PROTOCOL = 10
+#: The first one in which it also changes those of a partition that has split but never moved.
+_OLD_PARENTS_PROTOCOL = 13
 
 
 def with_member(current: ClusterMap, member: MapMember) -> ClusterMap:
@@ -107,11 +109,14 @@ def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
     if current.protocol < _OLD_VOTERS_PROTOCOL:
         return current
     changed, removed = [], dict.fromkeys(current.removed)
+    parents = {child.parent for child in current.partitions.values() if child.voters}
     for partition in current.partitions.values():
         voters = current.voters_of(partition)
         intact = sum(not current.members[node].is_set_back for node in voters)
         # The first voters of a partition may have yet to create it, which needs configuration 0.
         is_first = not partition.configuration and partition.nodes() == set(voters)
+        if current.protocol >= _OLD_PARENTS_PROTOCOL and partition.number in parents:
+            is_first = False  # or its leader would repeat the split with old records
         if member.node in partition.voters and 2 * intact < len(partition.voters) and not is_first:
             gone, number = placeholders(len(voters)), partition.configuration + 1
             removed |= dict.fromkeys(gone)

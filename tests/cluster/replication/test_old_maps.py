@@ -7,8 +7,9 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.encoding import NUMBER_MAX
-from cluster.metadata.commands import AcceptLoss, AcceptOldCopy
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, VoterReport
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
+from cluster.metadata.member_changes import accept_old_copy
 from cluster.metadata.values import Predecessor
 from cluster.overview import Overview
 from cluster.replication.layout import Layout
@@ -236,6 +237,45 @@ def test_a_former_voter_elects_no_log_that_lacks_the_voters_after_a_restore() ->
     script.stalled.clear()
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_restored_first_voters_do_not_repeat_a_split() -> None:
+    """A second split would give old records a higher term than the intact copies have."""
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCDE"}, ["ABC"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"1", need=3)
+    backups = {name: script.back_up(name) for name in "ABC"}
+    for name in backups:
+        script.start(name)
+    maps.split(1)
+    assert script.is_healed()
+    maps.move(2, "ADE")
+    maps.do_duties({})
+    assert script.is_healed()
+    script.write(b"2", group=2, need=3)
+    restore_together(script, backups)
+    for _ in range(5):  # each election raises the term
+        assert script.run_ticks(until=lambda: any(script.group(name).first for name in "ABC"))
+        for name in "ABC":
+            script.stop(name)
+            script.start(name)
+    script.run_ticks()
+    assert script.values(2) == [{b"k": b"2"}] * 3
+    assert script.is_healed()
+
+
+@pytest.mark.parametrize(
+    ("protocol", "is_reported", "configuration"), [(12, True, 0), (13, False, 0), (13, True, 1)]
+)
+def test_first_voters_lose_their_majority_only_after_a_reported_split(
+    protocol: int, is_reported: bool, configuration: int
+) -> None:
+    maps = DatacenterMaps(datacenter_map({"dc1": "AB"}, ["A"]))
+    maps.split(1)
+    if is_reported:
+        maps.report(VoterReport(2, ("A",), 1))
+    changed = accept_old_copy(replace(maps.newest, protocol=protocol), AcceptOldCopy("A"))
+    assert changed.partitions[1].configuration == configuration
 
 
 @pytest.mark.parametrize("voters", ["AB", "ABC"])
