@@ -1,7 +1,8 @@
 """The disk of a simulated machine, and the storage engine that a process has on it.
 
 The write-ahead log is a list of records. A killed process loses nothing of it; a power loss
-keeps what was fsynced, and the records after it up to a random one.
+keeps what was fsynced, and the records after it up to a random one. Unlike the real engine,
+this store does not fsync its log at a start, so a power loss can also undo writes from before it.
 """
 
 from __future__ import annotations
