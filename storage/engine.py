@@ -63,8 +63,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SPARE_POLL_S = 0.01
-#: How often `flush` checks for a new failure, unless `is_patient`.
-FLUSH_POLL_S = 2.0
+#: When `flush` first checks for a new failure, unless `is_patient`.
+FLUSH_GRACE_S = 2.0
+#: The interval of further checks. A failure shows only in the pause before the next attempt, so
+#: this must be shorter than that pause.
+FLUSH_POLL_S = 0.5
 
 
 class Engine:
@@ -316,10 +319,12 @@ class Engine:
     async def _wait_flushed_unless_failing(self, number: int) -> None:
         # Only new failures count: the operator may have made room since the last attempt.
         before = self._flusher.failures, self._installer.failures
+        wait_s = FLUSH_GRACE_S
         while True:
-            with trio.move_on_after(FLUSH_POLL_S):
+            with trio.move_on_after(wait_s):
                 await self._flusher.wait_flushed(number)
                 return
+            wait_s = FLUSH_POLL_S
             if self.flush_failure and (self._flusher.failures, self._installer.failures) != before:
                 raise WriteRefusedError(
                     f"the memtables cannot be flushed ({self.flush_failure}). Their data is still"

@@ -218,9 +218,10 @@ async def test_segments_that_wait_for_the_archive_do_not_count_as_free(
         assert await client.ask("DEL 0") == b":1\r\n"
 
 
+@pytest.mark.parametrize("schedule", range(8))  # the name of a test seeds the order of its tasks
 @pytest.mark.parametrize("failing", [".sst", "MANIFEST"])
 async def test_save_and_bgsave_report_a_flush_that_keeps_failing(
-    autojump_clock: Clock, failing: str
+    autojump_clock: Clock, failing: str, schedule: int
 ) -> None:
     async with small_server(files := CrashableFileSystem()) as server:
         client = LiveClient(server.io.connect())
