@@ -412,12 +412,13 @@ def test_a_partition_without_any_copy_becomes_empty() -> None:
 
 
 def test_voters_of_an_unreported_switchover_elect_no_rival() -> None:
+    fail_over_during_a_switchover(is_source_isolated=True)
     fail_over_during_a_switchover()
     with planted("remote_void_configurations"), pytest.raises(AssertionError):
         fail_over_during_a_switchover()
 
 
-def fail_over_during_a_switchover() -> None:
+def fail_over_during_a_switchover(*, is_source_isolated: bool = False) -> None:
     script = Datacenters("EFG")
     script.maps.report, report = lambda _: None, script.maps.report
     assert script.maps.apply(SetHome("dc2"))
@@ -427,9 +428,15 @@ def fail_over_during_a_switchover() -> None:
     script.lose_home()
     assert script.run_ticks(until=script.run_duties)
     (source,) = script.maps.newest.partitions[1].voters
-    script.isolate(source)
+    if is_source_isolated:
+        script.isolate(source)
+    else:
+        script.processes[source].core.state.is_resigning = True  # it only votes
     others = set("EFG") - {source}
     assert not script.run_ticks(until=lambda: any(map(script.leads, others)), seconds=1.5)
+    if not is_source_isolated:
+        script.stop(source)
+        script.start(source)
     script.stalled.clear()
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3

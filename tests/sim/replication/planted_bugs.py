@@ -478,10 +478,5 @@ def remote_void_configurations() -> Iterable[Patcher]:
     def only_at_source(self: Group) -> bool:
         return is_void(self) and self.target.reported == (self.name,)
 
-    def only_in_same_era(self: Group) -> bool:
-        """An outdated log needs the map's voters too, which would hide this bug."""
-        return is_outdated(self) and (self.is_void or not is_void(self))
-
-    is_void, is_outdated = Group.is_void.fget, Group.is_outdated.fget
-    yield patch.object(Group, "is_outdated", property(only_in_same_era))
+    is_void = Group.is_void.fget
     yield patch.object(Group, "is_void", property(only_at_source))
