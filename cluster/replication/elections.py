@@ -148,7 +148,7 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
             if group.role is Role.PRE_CANDIDATE and _outranks(state, group, link.peer, request):
                 # Two campaigns at the same time would split the votes.
                 group.role = Role.FOLLOWER
-            vote = Vote(group.number, request.term, True, group.is_recovering)
+            vote = Vote(group.number, request.term, True, _is_marked(group, request))
             link.messages.append(vote)
         return
     if request.term > group.term:
@@ -156,9 +156,23 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
     if is_granted and group.leader is None and group.vote in (None, link.peer):
         group.role, group.vote = Role.FOLLOWER, link.peer
         state.save(group)
-        vote = Vote(group.number, group.term, False, group.is_recovering)
+        vote = Vote(group.number, group.term, False, _is_marked(group, request))
         state.send_after_save(link, vote)
         _wait_for_votes(state, group)
+
+
+def _is_marked(group: Group, request: VoteRequest) -> bool:
+    """Whether this node's vote counts only together with the votes of all other voters.
+
+    After the loss of a majority, a former voter's floor no longer excludes logs that lack the
+    move: it is ignored, or they skip terms. A candidate with an old map cannot detect that.
+    """
+    target = group.target
+    has_left = bool(target.reported) and group.name not in target.reported + target.wanted
+    is_below_floor = (request.last_term, request.last) < group.floor
+    # The skip may have begun below this node's term, so half the distance counts.
+    has_skipped = request.last_term >= group.end[0] + _TERMS_SKIPPED_MIN // 2
+    return group.is_recovering or (has_left and (is_below_floor or has_skipped))
 
 
 def _outranks(state: NodeState, group: Group, name: str, request: VoteRequest) -> bool:

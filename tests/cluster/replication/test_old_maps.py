@@ -239,6 +239,60 @@ def test_a_former_voter_elects_no_log_that_lacks_the_voters_after_a_restore() ->
     assert script.values() == [{b"k": b"2"}] * 3
 
 
+def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_restore() -> None:
+    """B's log and map both list C, so B cannot tell that its configuration is outdated."""
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["ABC"]))
+    script = Script(maps=maps, power="many")
+    script.write(b"0", need=3)
+    script.stop("B")
+    script.write(b"1")
+    backups = {name: script.back_up(name) for name in "AD"}
+    for name in backups:
+        script.start(name)
+    maps.move(1, "ABD")
+    maps.do_duties({})
+    script.run_ticks()
+    restore_together(script, backups)
+    work = script.work
+    script.work = lambda it: list(it.work(script.processes)) if it.name == "B" else work(it)
+    script.start("B")
+    assert script.run_ticks("BCDA", until=lambda: script.leads("A"))
+    script.cut("AB", "BA", "DB", "BD", "AC", "CA")
+    assert script.run_ticks(until=lambda: maps.newest.partitions[1].voters == tuple("ABD"))
+    script.write(b"2")
+    assert script.group("B").configuration.voters == tuple("ABC")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.work = work
+    script.stalled.clear()
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"2"}] * 3
+
+
+def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_loss() -> None:
+    """C ignores its floor after the loss, but B does not wait for the remaining voter E."""
+    maps = DatacenterMaps(datacenter_map({"dc1": "ABCDE"}, ["ABC"]))
+    script = Script(maps=maps)
+    script.write(b"1", need=3)
+    script.stop("B")
+    maps.move(1, "ADE")
+    maps.do_duties({})
+    script.run_ticks()
+    script.write(b"2", need=3)
+    for name in "ADE":
+        script.stop(name)
+    script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
+    script.names, script.checkers.ignored = "BCE", "AD"
+    assert maps.apply(AcceptLoss(tuple("AD"), maps.newest.epoch))
+    work = script.work
+    script.work = lambda it: list(it.work(script.processes)) if it.name == "B" else work(it)
+    script.start("B")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.work = work
+    script.start("E")
+    assert script.is_healed()
+    assert script.values()[0] == {b"k": b"2"}
+
+
 def test_restored_first_voters_do_not_repeat_a_split() -> None:
     """A second split would give old records a higher term than the intact copies have."""
     maps = DatacenterMaps(datacenter_map({"dc1": "ABCDE"}, ["ABC"]))
