@@ -178,7 +178,7 @@ def _with_replication(
         replicas_repaired=node.serving.replicas.transfers.repaired,
         partitions_compared=node.serving.replicas.transfers.repairs.compared,
         partitions_led=len(node.serving.replicas.served),
-        partitions_without_leader=len(status.leaderless),
+        partitions_without_leader=len(status.unavailable),
         partitions_under_replicated=len(status.degraded),
     )
 

@@ -153,8 +153,8 @@ class Readiness:
         if self._has_caught_up:
             return []
         is_early = node.io.monotonic() - self._started_s < _LEADERS_S
-        if status.leaderless and (is_early or len(status.leaderless) == status.partitions):
-            return [f"{len(status.leaderless)} partitions have no leader yet"]
+        if status.unavailable and (is_early or len(status.unavailable) == status.partitions):
+            return [f"{len(status.unavailable)} partitions have no leader yet"]
         own_id = node.cluster.own_id
         local, members = {own_id}, replicas.map.members
         if node.settings.workers:  # a probe asks only one worker, but all have lost the disk
@@ -168,7 +168,7 @@ class Readiness:
                 ]
         own = {number for number, it in replicas.map.partitions.items() if own_id in it.voters}
         following = {number for number, it in replicas.core.groups.items() if it.follows}
-        if lagging := own.difference(following, replicas.served, status.leaderless):
+        if lagging := own.difference(following, replicas.served, status.unavailable):
             return [f"{len(lagging)} copies on this node are catching up"]
         self._has_caught_up = True
         return []

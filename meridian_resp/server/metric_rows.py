@@ -70,7 +70,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_partitions_without_leader",
         _GAUGE,
-        "Partitions whose leader this node cannot reach.",
+        "Partitions whose leader this node cannot reach, or whose leader cannot commit.",
         lambda server: server.partitions_without_leader,
     ),
     _Server(

@@ -126,6 +126,7 @@ class ReplicationStatus:
         degraded: other partitions with a replica that cannot be reached or is catching up.
         connected: the other nodes that answer on a data connection.
         ahead: partitions led here whose log has a split that the map lacks.
+        stalled: partitions whose leader does not serve, because it cannot commit.
     """
 
     partitions: int
@@ -133,12 +134,19 @@ class ReplicationStatus:
     degraded: tuple[int, ...]
     connected: tuple[NodeId, ...]
     ahead: tuple[int, ...] = ()
+    stalled: tuple[int, ...] = ()
+
+    @property
+    def unavailable(self) -> tuple[int, ...]:
+        """The partitions without a leader that serves them."""
+        return self.leaderless + self.stalled
 
     @property
     def unserved(self) -> list[str]:
         """Sentences about the partitions that are not served, if there are any."""
         return [
             *self._describe(self.leaderless, "have no leader, so only reads at ONE work"),
+            *self._describe(self.stalled, "have a leader that cannot commit, and are not served"),
             *self._describe(self.ahead, "have a split that this node's map lacks"),
         ]
 

@@ -96,7 +96,7 @@ def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
     cluster_map = port.map()
     partitions = {} if cluster_map is None else cluster_map.partitions
     replication = context.server.replication()
-    numbers = partitions.keys() & (replication.leaderless if replication else ())
+    numbers = partitions.keys() & (replication.unavailable if replication else ())
     lines = info_text(
         evolve(
             picture_of(context), leaderless=SlotSet.union(partitions[n].slots for n in numbers)
