@@ -38,6 +38,7 @@ def test_an_older_copy_is_refused_at_every_start() -> None:
         world.run(3.0)
         assert victim.process is None and victim.map is None
         assert "older copy" in victim.stopped_for and "--accept-old-copy" in victim.stopped_for
+        assert "name all restored nodes" in victim.stopped_for
         world.world.start(victim)
 
 

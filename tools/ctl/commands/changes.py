@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from tools.ctl.cluster import (
     Cluster,
     Document,
+    Node,
     Outcome,
     Plan,
     Status,
@@ -293,8 +294,8 @@ def _add_recover(commands: Commands) -> None:
         "--accept-old-copy",
         nargs="+",
         metavar="NODE",
-        help="nodes that will start from older copies of their data directories; writes after a "
-        "copy was made are lost",
+        help="all nodes that will start from older copies of their data directories; writes after "
+        "a copy was made are lost",
     )
     add_consent(command)
     _add_waiting(command)
@@ -335,9 +336,11 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
                 " saves its keys in a subdirectory safety-copy-N, which you must remove later.",
                 {},
             )
+            yield from _warn_of_other_copies(cluster.nodes(), old)
             if not options.yes:
                 _confirm()
-            yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), "start the node now")
+            done = "accepted; start the restored nodes when all of them are accepted"
+            yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), done)
             return
         unowned = cluster.status().slots_unowned
         is_accepted = yield from accept_loss(cluster, nodes, options)
@@ -375,6 +378,30 @@ def require_no_lost_slots(status: Status, unowned_before: int) -> None:
             f"the cluster has found no copy of {count} slots, so they are not served. "
             "meridian-ctl map lists them. CLUSTER ADDSLOTSRANGE starts them without keys"
         )
+
+
+def _warn_of_other_copies(nodes: Sequence[Node], named: Sequence[str]) -> Iterator[Line]:
+    """A member counts as intact again after its start, which can hide the loss of a majority."""
+    yield Line(
+        "Accept all older copies before you start any of them. Otherwise partitions can stay"
+        " unserved, or lose writes that intact nodes still have. If you have already started one,"
+        ' first read "Older copies of a data directory" in docs/cluster.md.',
+        {},
+    )
+    for node in nodes:
+        if node.is_member and node.status != "alive" and not _is_named(node, named):
+            yield Line(
+                f"! {node.name or node.node} at {node.endpoint} is down, but this command does not"
+                " name it. If it is restored too, accept it before you start any restored node.",
+                {},
+            )
+
+
+def _is_named(node: Node, words: Sequence[str]) -> bool:
+    digits = node.node.replace("-", "")
+    # An id in the format of Redis has padding after these digits.
+    prefixes = tuple(word.lower().replace("-", "")[: len(digits)] for word in words)
+    return node.name in words or digits.startswith(prefixes)
 
 
 def _confirm() -> None:

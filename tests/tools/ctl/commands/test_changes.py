@@ -196,6 +196,19 @@ def test_an_older_copy_is_accepted_for_one_node(capsys: pytest.CaptureFixture[st
     assert code == 1 and "Repeat the command with --yes" in complaint
 
 
+@pytest.mark.parametrize("named", [(1,), (1, 2)])
+def test_down_members_that_may_be_older_copies_too_are_shown_before_the_question(
+    named: tuple[int, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    told = fake_cluster(first_map(5), node_id(1), node_id(2))
+    words = [node_id(number).replace("-", "").upper() for number in named]
+    code, lines, _ = ran(told, capsys, "recover", "--accept-old-copy", *words)
+    assert (code, told.asked) == (1, [])
+    assert any(line.startswith("Accept all older copies") for line in lines)
+    shown = [number for number in range(5) if node_id(number) in lines[-1]]
+    assert shown == ([] if 2 in named else [2])
+
+
 def test_without_a_terminal_the_loss_is_only_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
