@@ -12,6 +12,7 @@ from __future__ import annotations
 from cluster.raft import Role
 from cluster.replication.configuration import decode_configuration
 from cluster.replication.copies import find_heirs
+from cluster.replication.elections import may_follow
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import LaterTerm, LogTail, Match, Probe
@@ -51,7 +52,9 @@ def send_probes(state: NodeState, link: Link) -> None:
         link.probed_at[number] = now
         count = options.probe_terms_max
         terms, writes, history = log.terms(count), log.first_writes(count), log.history(count)
-        probe = Probe(number, group.term, terms, log.last, state.tick, writes, history)
+        set_backs = state.set_backs_of(link.peer)
+        known = group.newest_configuration, set_backs, group.target.configuration
+        probe = Probe(number, group.term, terms, log.last, state.tick, writes, history, *known)
         link.messages.append(probe)
 
 
@@ -183,6 +186,8 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         return
     if probe.term == group.term and group.role is Role.LEADER:
         return  # impossible: a term has one leader
+    if not may_follow(state, group, probe):
+        return
     if group.leader != link.peer or probe.term > group.term:
         state.step_down(group, probe.term)
         group.leader = link.peer

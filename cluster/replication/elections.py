@@ -15,6 +15,7 @@ from cluster.replication.messages import (
     LaterTerm,
     Leaderships,
     Message,
+    Probe,
     Release,
     TakeOver,
     Vote,
@@ -114,11 +115,14 @@ def _ask(
     is_hand_over: bool = False,
 ) -> None:
     log = group.log
-    request = VoteRequest(group.number, term, log.last, log.last_term, is_pre_vote, is_hand_over)
     for name in group.members:
         link = state.links.get(name)
         if link is None:
             continue
+        known = group.newest_configuration, state.set_backs_of(name)
+        request = VoteRequest(
+            group.number, term, log.last, log.last_term, is_pre_vote, is_hand_over, *known
+        )
         if is_pre_vote:
             link.messages.append(request)
         else:
@@ -137,6 +141,8 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
         return
     if request.term < group.term or (request.is_pre_vote and request.term == group.term):
         link.messages.append(LaterTerm(group.number, group.term))
+        return
+    if _has_missed_change(state, group, request):
         return
     if not request.is_hand_over and _has_leader(state, group):
         return
@@ -161,11 +167,48 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
         _wait_for_votes(state, group)
 
 
+def may_follow(state: NodeState, group: Group, probe: Probe) -> bool:
+    """Whether this node may accept a leader now. If not, one of the two must get a newer map.
+
+    After the loss of a majority, a leader's log can have a skipped term and still list former
+    voters. A follower with that log and an old map would campaign among them, and win by its term.
+    """
+    if probe.term >= _TERMS_SKIPPED_MIN and group.newest_configuration < probe.reported:
+        return False
+    return not _has_missed_change(state, group, probe)
+
+
+def _has_missed_change(state: NodeState, group: Group, message: VoteRequest | Probe) -> bool:
+    """Whether the sender lacks the configuration in this node's map, or this node's restore.
+
+    Terms, logs and floors normally stop a sender that counts former voters, or whose term has
+    ended. A restored node has forgotten them, and floors are ignored after the loss of a majority.
+    """
+    if message.configuration is None:
+        return False
+    is_outdated = message.configuration < group.target.configuration
+    return is_outdated or message.set_backs < state.set_backs_of(state.name)
+
+
+def take_missed_change(state: NodeState, group: Group) -> None:
+    """Acts on a new map with a restored voter, or with a configuration that the log lacks.
+
+    A leader or candidate steps down. Its messages would now pass `_has_missed_change`, although
+    its votes are from before the change. A follower makes its leader probe again.
+    """
+    state.append_received()
+    if group.role is Role.FOLLOWER:
+        state.stop_following(group)
+    else:
+        state.step_down(group, group.term)
+
+
 def _is_marked(group: Group, request: VoteRequest) -> bool:
     """Whether this node's vote counts only together with the votes of all other voters.
 
     After the loss of a majority, a former voter's floor no longer excludes logs that lack the
-    move: it is ignored, or they skip terms. A candidate with an old map cannot detect that.
+    move: it is ignored, or they skip terms. The mark stops most such candidates of earlier builds,
+    which `_has_missed_change` cannot recognize.
     """
     target = group.target
     has_left = bool(target.reported) and group.name not in target.reported + target.wanted

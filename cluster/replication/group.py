@@ -178,6 +178,11 @@ class Group:
         return self.configuration.number < self.target.configuration
 
     @property
+    def newest_configuration(self) -> int:
+        """The number of the newest configuration in the log or the map."""
+        return max(self.configuration.number, self.target.configuration)
+
+    @property
     def is_void(self) -> bool:
         """Whether the log's configuration is from before a failover, and no longer counts."""
         return self.configuration.number // ERA < self.target.configuration // ERA

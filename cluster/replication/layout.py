@@ -60,8 +60,7 @@ class Layout:
         former = cluster_map.continues
         self.cluster = str(former[0].cluster if former else cluster_map.cluster)
         self.removed = frozenset(map(str, cluster_map.removed))
-        member = cluster_map.members.get(NodeId(name))
-        self.set_backs = 0 if member is None else member.set_backs
+        self.set_backs = self.set_backs_of(name)
         self.restores = digest_restores(cluster_map)
         self.starts: dict[str, int] = {
             node: it.start for node, it in cluster_map.members.items() if it.start and node != name
@@ -98,6 +97,15 @@ class Layout:
     def is_comparable(self, other: Layout) -> bool:
         """Whether a partition that is the same in both maps has the same target."""
         return self._basis == other._basis
+
+    def set_backs_of(self, name: str) -> int:
+        """Returns how often a node was restored from an older copy; 0 if it is not a member."""
+        member = self.map.members.get(NodeId(name))
+        return 0 if member is None else member.set_backs
+
+    def restored_since(self, before: Layout) -> set[str]:
+        """Returns the members that were restored after an earlier map."""
+        return {n for n in self._restored if self.set_backs_of(n) > before.set_backs_of(n)}
 
     def has_restored_others(self, before: Layout | None) -> bool:
         """Whether the restored members have changed since an earlier map, but not this node."""

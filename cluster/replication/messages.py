@@ -11,6 +11,7 @@ from typing import Union
 
 import msgspec
 
+from cluster.encoding import Number
 from storage.group_state import FirstWrite, GroupNumber, GroupState, Index, Term
 
 
@@ -60,6 +61,10 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False)
     """Asks only if the vote would be given. `term` is the one that the candidate would begin."""
     is_hand_over: bool
     """The election is a leadership transfer."""
+    configuration: Number | None = None
+    """The sender's `Group.newest_configuration`. None from earlier builds."""
+    set_backs: Number = 0
+    """How often the receiver was restored, according to the sender's map."""
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
@@ -93,6 +98,12 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """As in `GroupLog`. Earlier builds send none."""
     history: tuple[tuple[Index, Term], ...] = ()
     """Like `terms`, but with terms that the leader has trimmed. Earlier builds send none."""
+    configuration: Number | None = None
+    """As in `VoteRequest`."""
+    set_backs: Number = 0
+    """As in `VoteRequest`."""
+    reported: Number = 0
+    """The number of the configuration in the sender's map. 0 from earlier builds."""
 
 
 class Match(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):

@@ -79,8 +79,7 @@ def _follow_map(state: NodeState, layout: Layout, group: Group) -> None:
 def _change(
     state: NodeState, group: Group, voters: tuple[str, ...], outgoing: tuple[str, ...] = ()
 ) -> None:
-    number = max(group.configuration.number, group.target.configuration) + 1
-    body = encode_configuration(Configuration(voters, outgoing, number))
+    body = encode_configuration(Configuration(voters, outgoing, group.newest_configuration + 1))
     append_change(state, group, EntryKind.CONFIGURATION, body)
 
 

@@ -186,10 +186,17 @@ class Replicator:
                 continue
             target = layout.target(number)
             if target != group.target:
+                is_missed = target.configuration > group.newest_configuration
                 group.target = target
                 group.configure()
+                if is_missed:
+                    elections.take_missed_change(state, group)
                 if group.leader is None and group not in state.leaderless:
                     state.lose_leader(group)
+        if earlier is not None and (restored := layout.restored_since(earlier)):
+            for group in state.copies.values():
+                if not restored.isdisjoint(group.replicas):
+                    elections.take_missed_change(state, group)
         for partition in layout.own:
             state.find(partition.number)
         state.attach_all()

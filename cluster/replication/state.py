@@ -288,6 +288,10 @@ class NodeState:
             group.starts,
         )
 
+    def set_backs_of(self, name: str) -> int:
+        assert self.layout is not None
+        return self.layout.set_backs_of(name)
+
     def has_missed_restart(self, group: Group) -> bool:
         """Whether another voter has restarted or left since this copy last had a leader."""
         assert self.layout is not None

@@ -19,8 +19,8 @@ from cluster.slots import ALL_SLOTS, SLOT_COUNT, SlotSet
 from tests.sim.replication.checkers import Checkers
 from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map, reports_of
 from tests.sim.replication.disk import Disk
+from tests.sim.replication.planted_bugs import planted
 from tests.sim.replication.script import Script
-from tests.sim.replication.server import Process
 from tests.sim.replication.simulation import run_seed
 
 
@@ -32,12 +32,6 @@ class OldMap(Script):
         first = datacenter_map({"dc1": remaining + lost + unknown}, ["ABC"])
         super().__init__(maps=DatacenterMaps(first), power="many")
         self.write(b"1")
-
-    def work(self, process: Process) -> None:
-        if process.name in self.behind:
-            list(process.work(self.processes))
-        else:
-            super().work(process)
 
     def move_to(self, names: str) -> None:
         self.maps.move(1, names)
@@ -239,6 +233,7 @@ def test_a_former_voter_elects_no_log_that_lacks_the_voters_after_a_restore() ->
     assert script.values() == [{b"k": b"2"}] * 3
 
 
+@planted("missed_configuration")  # as with earlier builds
 def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_restore() -> None:
     """B's log and map both list C, so B cannot tell that its configuration is outdated."""
     maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["ABC"]))
@@ -253,8 +248,7 @@ def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_restore
     maps.do_duties({})
     script.run_ticks()
     restore_together(script, backups)
-    work = script.work
-    script.work = lambda it: list(it.work(script.processes)) if it.name == "B" else work(it)
+    script.behind = "B"
     script.start("B")
     assert script.run_ticks("BCDA", until=lambda: script.leads("A"))
     script.cut("AB", "BA", "DB", "BD", "AC", "CA")
@@ -262,12 +256,13 @@ def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_restore
     script.write(b"2")
     assert script.group("B").configuration.voters == tuple("ABC")
     assert not script.run_ticks(until=lambda: script.leads("B"))
-    script.work = work
+    script.behind = ""
     script.stalled.clear()
     assert script.is_healed()
     assert script.values() == [{b"k": b"2"}] * 3
 
 
+@planted("missed_configuration")  # as with earlier builds
 def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_loss() -> None:
     """C ignores its floor after the loss, but B does not wait for the remaining voter E."""
     maps = DatacenterMaps(datacenter_map({"dc1": "ABCDE"}, ["ABC"]))
@@ -283,11 +278,10 @@ def test_a_former_voter_elects_no_voter_whose_map_lacks_the_move_and_the_loss() 
     script.checkers = Checkers(script.disks, script.stores, is_committed_kept=False)
     script.names, script.checkers.ignored = "BCE", "AD"
     assert maps.apply(AcceptLoss(tuple("AD"), maps.newest.epoch))
-    work = script.work
-    script.work = lambda it: list(it.work(script.processes)) if it.name == "B" else work(it)
+    script.behind = "B"
     script.start("B")
     assert not script.run_ticks(until=lambda: script.leads("B"))
-    script.work = work
+    script.behind = ""
     script.start("E")
     assert script.is_healed()
     assert script.values()[0] == {b"k": b"2"}

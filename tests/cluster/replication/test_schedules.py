@@ -268,7 +268,7 @@ def isolated_follower() -> tuple[Script, VoteRequest]:
     assert script.is_healed()
     script.isolate("B")
     log = script.group("B").log
-    return script, VoteRequest(1, log.last_term + 1, log.last, log.last_term, False, True)
+    return script, VoteRequest(1, log.last_term + 1, log.last, log.last_term, False, True, 0)
 
 
 def test_a_vote_in_a_known_term_outlasts_a_restart() -> None:

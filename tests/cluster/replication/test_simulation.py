@@ -10,6 +10,7 @@ import pytest
 from tests.harness.effort import effort
 from tests.sim.replication import idle
 from tests.sim.replication.datacenters import DatacenterWorld
+from tests.sim.replication.missed_moves import MissedMoveWorld
 from tests.sim.replication.missed_splits import MissedSplitWorld
 from tests.sim.replication.planted_bugs import BUGS, planted
 from tests.sim.replication.simulation import run_seed
@@ -34,6 +35,7 @@ KNOWN_SEEDS = {
     "pause_for_split": 5,
     "remainder_at_installation": 18,
     "remainder_before_split": 252,
+    "missed_configuration": 5,
     "remote_copies_do_not_count": 3,
     "remote_wait": 2,
     "remote_longest_log": 2,
@@ -66,6 +68,12 @@ def test_histories_with_a_recovery_from_an_old_map() -> None:
         run_seed(seed, has_old_maps=True)
 
 
+@pytest.mark.slow
+def test_histories_with_old_maps_after_a_recovery() -> None:
+    for seed in range(effort(40, 500)):
+        run_seed(seed, has_missed_moves=True)
+
+
 def test_histories_with_the_storage_engine() -> None:
     for seed in range(effort(8, 200)):
         run_seed(seed, has_engine=True)
@@ -85,7 +93,7 @@ def test_a_seed_fixes_the_history() -> None:
 def test_planted_bugs_are_found(name: str) -> None:
     """Each rule is necessary, and the simulator shows it within a fixed number of histories."""
     started = time.process_time()
-    kinds = {"remote": DatacenterWorld, "remainder": MissedSplitWorld}
+    kinds = {"remote": DatacenterWorld, "remainder": MissedSplitWorld, "missed": MissedMoveWorld}
     kind = kinds.get(name.partition("_")[0], World)
     with planted(name):
         for seed in (effort(KNOWN_SEEDS.get(name, 0), 0), *range(BUGS[name].seeds)):

@@ -190,9 +190,9 @@ class MissedSplitWorld(World):
         assert self.maps.apply(AcceptLossOfSlots(tuple(lost), current.epoch, ALL_SLOTS))
 
     def _forget_logs(self) -> None:
-        ignored = self.checkers.ignored
+        before = self.checkers
         self.checkers = Checkers(self.disks, self.stores, is_committed_kept=False)
-        self.checkers.ignored = ignored
+        self.checkers.ignored, self.checkers.has_old_copies = before.ignored, before.has_old_copies
 
     def _restart_clients(self) -> None:
         """Once all nodes know of the loss, the clients begin again with new keys."""
@@ -203,6 +203,9 @@ class MissedSplitWorld(World):
         epoch = self.maps.newest.epoch
         while any(self.disks[name].epoch < epoch for name in self.names):
             self._run_without_clients()
+        self._begin_clients()
+
+    def _begin_clients(self) -> None:
         self._forget_logs()
         groups = list(self.maps.all[0].partitions)
         self.clients = Clients(groups, self.mixture.clients, self.random, b"new")

@@ -18,6 +18,7 @@ from cluster.metadata.later_changes import with_later_changes
 from cluster.slots import ALL_SLOTS, SlotSet
 from tests.sim.replication.checkers import Violation
 from tests.sim.replication.datacenters import reports_of
+from tests.sim.replication.disk import Disk
 from tests.sim.replication.missed_splits import MARKER, MissedSplitWorld
 from tests.sim.replication.server import Process
 from tests.sim.replication.world import World
@@ -27,8 +28,6 @@ class OldMapWorld(MissedSplitWorld):
     """One history."""
 
     homes = ("ABCD", "ABCDE", "ABCDEHI")
-    behind: tuple[str, ...] = ()
-    """The nodes that get no newer map."""
 
     def run(self) -> None:
         random, faulty, maps = self.random, self.mixture, self.maps
@@ -58,16 +57,16 @@ class OldMapWorld(MissedSplitWorld):
         for name in left:  # the control plane restarts with the new map
             self.kill(name, "")
             self.disks[name].epoch = maps.newest.epoch
-        self._finish(newest)
+        self._restart_clients()
+        self._check_end(newest)
 
     def _choose_remaining(self) -> list[str]:
         random, home = self.random, self.maps.nodes_in("dc1")
         left = random.sample(home, random.randint(1, max(3, len(home) - 2)))
         return left + self.maps.nodes_in("dc2")
 
-    def _finish(self, newest: dict[int, int]) -> None:
+    def _check_end(self, newest: dict[int, int]) -> None:
         """Runs the rest of the history, and checks the markers by slot."""
-        self._restart_clients()
         World.run(self)
         for slot, value in newest.items():
             if (found := int(self.read(slot, MARKER) or 0)) < value:
@@ -104,17 +103,36 @@ class OldMapWorld(MissedSplitWorld):
         for disk in self.disks.values():
             disk.is_full, disk.error_chance, disk.kill_chance = False, 0.0, 0.0
 
+    def _restore(self, backups: dict[str, Disk]) -> None:
+        """Replaces the disks of stopped nodes, and accepts all of them."""
+        self._forget_logs()
+        self.checkers.has_old_copies = True
+        self.disks.update(backups)
+        for name, disk in backups.items():
+            disk.is_full, disk.error_chance, disk.kill_chance = False, 0.0, 0.0
+            self.stores[name] = disk.open_store()
+            assert self.maps.apply(AcceptOldCopy(name))
+        for disk in backups.values():
+            disk.epoch = self.maps.newest.epoch  # a node serves only after the map has its start
+
+    def _find_voters_markers(self, slots: SlotSet) -> dict[int, int] | None:
+        """Returns the newest marker of each slot on its voters; None if a slot has none."""
+        current = self.maps.newest
+        markers = [
+            (slot, value)
+            for partition in current.partitions.values()
+            for name in current.voters_of(partition)
+            for slot, value in self._find_markers(name)
+            if slot in partition.slots & slots
+        ]
+        newest = dict(sorted(markers))
+        return newest if SlotSet.of(newest) == slots else None
+
     def _find_markers(self, name: str) -> list[tuple[int, int]]:
         """Returns the slot and the value of each marker on a node."""
         store = self.stores[name]
         records = [item for log in store.logs.values() for item in store.scan(log.slots).items()]
         return [(int.from_bytes(key[:2]), int(it[9:])) for key, it in records if MARKER in key]
-
-    def work(self, process: Process) -> None:
-        if process.name in self.behind:
-            list(process.work(self.processes))
-        else:
-            super().work(process)
 
     def _check_markers(self, process: Process) -> None:
         """Only the end is checked."""
@@ -175,9 +193,8 @@ class OldCopyWorld(OldMapWorld):
     """Some nodes are restored from backups that were made between splits and moves."""
 
     def run(self) -> None:
-        random, faulty, maps = self.random, self.mixture, self.maps
+        random, faulty = self.random, self.mixture
         self._write_markers()
-        self.kept, self.marked = {}, SlotSet()
         if random.random() < 0.3:
             self._begin_faults(faulty)
         backups = {}
@@ -186,28 +203,12 @@ class OldCopyWorld(OldMapWorld):
             backups[name] = self.back_up(name)
         self._change_partitions(random.choice((0, 1, 2)))
         self._keep_down(list(backups))
-        self._forget_logs()
-        self.disks.update(backups)
         self._calm_down()
-        for name, disk in backups.items():
-            self.stores[name] = disk.open_store()
-            assert maps.apply(AcceptOldCopy(name))
-        for disk in backups.values():
-            disk.epoch = maps.newest.epoch  # a node serves only after the map has its start
-        markers = [
-            (slot, value)
-            for partition in maps.newest.partitions.values()
-            for name in maps.newest.voters_of(partition)
-            for slot, value in self._find_markers(name)
-            if slot in partition.slots
-        ]
-        newest = dict(sorted(markers))
-        if SlotSet.of(newest) != SlotSet.union(p.slots for p in maps.newest.partitions.values()):
+        self._restore(backups)
+        newest = self._find_voters_markers(self.marked)
+        if newest is None:
             self.counts["histories with a partition in no backup"] = 1
             return
         self.absent.clear()
-        self._finish(newest)
-
-    def _forget_logs(self) -> None:
-        super()._forget_logs()
-        self.checkers.has_old_copies = True
+        self._restart_clients()
+        self._check_end(newest)

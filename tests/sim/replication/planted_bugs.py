@@ -404,6 +404,16 @@ def remainder_before_split() -> Iterable[Patcher]:
     yield patch.object(MemoryStore, "shed", apply_first)
 
 
+# Rules whose names begin with `missed` need a `MissedMoveWorld`.
+
+
+@rule("a node ignores candidates and leaders that have missed a move", seeds=500)
+def missed_configuration() -> Iterable[Patcher]:
+    yield patch.object(elections, "_has_missed_change", lambda *_: False)
+    yield patch.object(catch_up, "may_follow", lambda *_: True)
+    yield patch.object(elections, "take_missed_change", lambda *_: None)
+
+
 # Several datacenters. Rules whose names begin with `remote` need a `DatacenterWorld`.
 
 CONFIRMED: dict[str, object] = {"loses": True, "is_confirmed": True}

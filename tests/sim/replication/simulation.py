@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
+from tests.sim.replication.missed_moves import MissedMoveWorld
 from tests.sim.replication.missed_splits import MissedSplitWorld
 from tests.sim.replication.old_maps import LaggingWorld, OldCopyWorld, OldMapWorld, SwitchoverWorld
 from tests.sim.replication.world import World
@@ -29,6 +30,7 @@ def run_seed(
     has_datacenters: bool = False,
     has_old_maps: bool = False,
     has_old_copies: bool = False,
+    has_missed_moves: bool = False,
 ) -> Counter[str]:
     """Run one history and return what happened in it.
 
@@ -47,6 +49,8 @@ def run_seed(
         changes = {"has_datacenters": has_datacenters}
     if has_old_copies:
         kind, changes = OldCopyWorld, {"has_datacenters": has_datacenters}
+    if has_missed_moves:
+        kind, changes = MissedMoveWorld, {"has_datacenters": has_datacenters}
     world = kind(seed, changes=changes, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
@@ -56,6 +60,7 @@ def run_seed(
         replay += " --datacenters" if has_datacenters else ""
         replay += " --old-maps" if has_old_maps else ""
         replay += " --old-copies" if has_old_copies else ""
+        replay += " --missed-moves" if has_missed_moves else ""
         raise AssertionError(f"{error}\nreplay with: {replay}") from error
     return world.counts
 
@@ -91,9 +96,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--datacenters", action="store_true", help="remote copies and failovers")
     parser.add_argument("--old-maps", action="store_true", help="recoveries from an old map")
     parser.add_argument("--old-copies", action="store_true", help="nodes restored from backups")
+    parser.add_argument("--missed-moves", action="store_true", help="old maps after a recovery")
     options = parser.parse_args(arguments)
-    if options.old_copies and options.engine:
-        parser.error("--old-copies cannot copy the disks of --engine")
+    if (options.old_copies or options.missed_moves) and options.engine:
+        parser.error("--old-copies and --missed-moves cannot copy the disks of --engine")
     logging.disable(logging.ERROR)  # the storage engine reports each fault
     run = functools.partial(
         run_seed,
@@ -102,6 +108,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_datacenters=options.datacenters,
         has_old_maps=options.old_maps,
         has_old_copies=options.old_copies,
+        has_missed_moves=options.missed_moves,
     )
     return run_seeds(run, range(options.first, options.first + options.seeds))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import copy
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 
 import attrs
@@ -30,6 +30,9 @@ NAMES = "ABCDEF"
 
 class World:
     """One history."""
+
+    behind: Sequence[str] = ()
+    """The nodes that are cut off from the metadata log, and get no newer map."""
 
     def __init__(
         self,
@@ -287,6 +290,13 @@ class World:
 
     def work(self, process: Process) -> None:
         """Exchange reports and maps with the metadata log, and go on with transfers."""
+        if process.name not in self.behind:
+            self._exchange_maps(process)
+        for step in filter(None, process.work(self.processes)):
+            self.log(f"{process.name}: {step}")
+            self.counts[step] += 1
+
+    def _exchange_maps(self, process: Process) -> None:
         for report in process.core.take_reports():
             self.log(f"{process.name} reports {report}")
             self.counts["reports"] += 1
@@ -295,9 +305,6 @@ class World:
         if disk.epoch < self.maps.newest.epoch:
             disk.epoch = self.random.randint(disk.epoch + 1, self.maps.newest.epoch)
             process.core.place(self.maps.all[disk.epoch - 1], self.clock(process.name))
-        for step in filter(None, process.work(self.processes)):
-            self.log(f"{process.name}: {step}")
-            self.counts[step] += 1
 
     def request(self) -> None:
         """A client sends a command to the leader that some node names."""
@@ -407,8 +414,8 @@ class World:
         for store in self.stores.values():
             for group, log in store.logs.items():
                 for voters, _ in quorum_of(log).sets:
-                    marks = [n == name or self.disks[n].is_recovering(group) for n in voters]
-                    if 2 * sum(marks) >= len(voters):
+                    disks = [self.disks[n] for n in voters if n != name and n in self.disks]
+                    if 2 * sum(not disk.is_recovering(group) for disk in disks) <= len(voters):
                         return False
         return True
 

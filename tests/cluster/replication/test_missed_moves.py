@@ -1,0 +1,235 @@
+"""After a recovery, a node that has missed a move or a restore must not lead."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.encoding import NUMBER_MAX
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, VoterReport
+from cluster.replication.messages import (
+    LaterTerm,
+    Match,
+    Probe,
+    Vote,
+    VoteRequest,
+    decode_messages,
+    encode_messages,
+)
+from tests.sim.replication.checkers import Checkers
+from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map
+from tests.sim.replication.disk import Disk
+from tests.sim.replication.script import Script
+
+
+class MissedMove(Script):
+    """A, B and C have the only partition at first. B gets no maps."""
+
+    maps: DatacenterMaps
+
+    def __init__(self, nodes: str) -> None:
+        super().__init__(maps=DatacenterMaps(datacenter_map({"dc1": nodes}, ["ABC"])))
+        self.behind = "B"
+        self.write(b"old", need=3)
+
+    def move_to(self, names: str, running: str = "") -> None:
+        self.maps.move(1, names)
+        self.maps.do_duties({})
+        self.run_ticks(running)
+        assert self.maps.newest.partitions[1].voters == tuple(names)
+
+    def make_backups(self, names: str) -> dict[str, Disk]:
+        backups = {name: self.back_up(name) for name in names}
+        for name in names:
+            self.start(name)
+        return backups
+
+    def lose(self, names: str) -> None:
+        for name in names:
+            self.stop(name)
+        self.names = "".join(name for name in self.names if name not in names)
+        self.checkers = Checkers(self.disks, self.stores, is_committed_kept=False)
+        self.checkers.ignored = names
+        assert self.maps.apply(AcceptLoss(tuple(names), self.maps.newest.epoch))
+
+    def restore(self, backups: dict[str, Disk]) -> None:
+        for name in backups:
+            self.stop(name)
+            assert self.maps.apply(AcceptOldCopy(name))
+        self.disks.update(backups)
+        self.checkers = Checkers(self.disks, self.stores, is_committed_kept=False)
+        self.checkers.has_old_copies = True
+        for name, disk in backups.items():
+            disk.epoch = self.maps.newest.epoch
+            self.start(name)
+
+    def heal_with(self, value: bytes) -> None:
+        """Ends all faults, and checks that each voter then has this value."""
+        self.behind, self.stalled = "", {}
+        assert self.is_healed(), self.find_difference()
+        assert {values[b"k"] for values in self.values()} == {value}
+
+
+def test_former_voters_elect_no_old_log_after_an_accepted_loss() -> None:
+    """A and C ignore their floors, and together with B they are all the voters in its log."""
+    script = MissedMove("ABCDEF")
+    script.stop("B")
+    script.move_to("DEF")
+    script.write(b"new", need=3)
+    script.stop("F")
+    script.lose("DE")
+    script.start("B")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.start("F")
+    script.heal_with(b"new")
+
+
+def test_restored_former_voters_elect_no_old_log() -> None:
+    """The floors of A and C are from before the move, and the new voters are intact."""
+    script = MissedMove("ABCDEF")
+    backups = script.make_backups("AC")
+    assert script.is_healed()
+    script.stop("B")
+    script.move_to("DEF")
+    script.write(b"new", need=3)
+    script.restore(backups)
+    script.start("B")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.heal_with(b"new")
+
+
+def pause_leader(restored: str) -> tuple[MissedMove, dict[str, Disk]]:
+    """Returns backups of some nodes, from when B led. The caller must not let B run."""
+    script = MissedMove("ABCDEF")
+    script.behind = ""
+    script.maps.move(1, "BAC")  # so that B does not hand the leadership back
+    script.maps.do_duties({})
+    script.elect("B")
+    script.behind = "B"
+    script.isolate("B")
+    return script, script.make_backups(restored)
+
+
+def resume_leader(script: MissedMove, peers: str) -> None:
+    assert script.leads("B")
+    for name in peers:
+        del script.stalled[name + "B"], script.stalled["B" + name]
+    script.run_ticks(seconds=0.2)
+
+
+def is_served_by_b(script: MissedMove) -> bool:
+    return script.is_answered(script.send("B", "SET", b"k", b"lost"))
+
+
+@pytest.mark.parametrize("restored", ["A", "AC"])
+@pytest.mark.parametrize("behind", ["B", ""], ids=["old map", "new map"])
+def test_a_leader_that_was_paused_during_a_move_commits_nothing(
+    restored: str, behind: str
+) -> None:
+    script, backups = pause_leader(restored)
+    script.move_to("DEF", running="ACDEF")
+    script.restore(backups)
+    resume_leader(script, restored)
+    script.behind = behind
+    assert not is_served_by_b(script)
+    script.heal_with(b"old")
+
+
+@pytest.mark.parametrize("behind", ["B", ""], ids=["old map", "new map"])
+def test_a_restored_voter_does_not_revive_a_paused_leader(behind: str) -> None:
+    """A has forgotten the later term, in which it acknowledged a write."""
+    script, backups = pause_leader("A")
+    script.run_ticks("AC")
+    leader = next(filter(script.leads, "AC"))
+    assert script.is_answered(script.send(leader, "SET", b"k", b"new"), "AC")
+    script.isolate("C")
+    script.restore(backups)
+    resume_leader(script, "A")
+    script.behind = behind
+    assert not is_served_by_b(script)
+    script.heal_with(b"new")
+
+
+def test_restored_voters_elect_no_node_whose_map_lacks_their_restore() -> None:
+    """B has missed a split. A starts before C is accepted, so the map keeps its configuration."""
+    script = MissedMove("ABC")
+    backups = script.make_backups("AC")
+    script.write(b"old", need=3)
+    script.stop("B")
+    script.maps.split(1)
+    script.run_ticks()
+    for name, disk in backups.items():
+        script.restore({name: disk})
+        members = script.maps.newest.members
+        script.maps.change(members={**members, name: replace(members[name], is_set_back=False)})
+    assert script.maps.newest.partitions[1].configuration == 0
+    script.start("B")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+
+
+@pytest.mark.parametrize("name", ["A", "B"], ids=["follower", "leader"])
+def test_a_configuration_that_only_the_map_has_ends_the_commits(name: str) -> None:
+    """One of the two nodes gets the report of a move that both logs lack."""
+    script = MissedMove("ABCDEF")
+    script.elect("B")
+    script.stop("C")
+    script.behind = "AB".replace(name, "")
+    script.maps.report(VoterReport(1, tuple("DEF"), 2))
+    script.run_ticks(seconds=0.1)
+    assert not is_served_by_b(script)
+
+
+def test_a_move_in_the_log_makes_up_for_an_old_map() -> None:
+    script = MissedMove("ABCD")
+    script.move_to("ABD")
+    assert script.group("B").target.configuration == 0
+    script.inject("AB", LaterTerm(1, 20_000))  # as if the group had once skipped terms
+    script.run_ticks()
+    script.write(b"new", need=3)
+    script.elect("B")
+    script.write(b"newer", need=3)
+
+
+@pytest.mark.parametrize("is_hand_over", [False, True])
+def test_only_messages_of_earlier_builds_go_unchecked(is_hand_over: bool) -> None:
+    script = MissedMove("ABCD")
+    script.behind = ""
+    script.move_to("ABD")
+    script.restore(script.make_backups("B"))
+    assert script.is_healed()
+    script.isolate("B")
+    script.run_ticks()
+    log, term = script.group("B").log, script.group("A").term + 9
+    request = VoteRequest(1, term, log.last, log.last_term, False, is_hand_over)
+    probe = Probe(1, term + 1, log.terms(9), log.last, 0)
+    for message, answer in (request, Vote), (probe, Match):
+        script.drop_messages("B")
+        script.inject("DB", replace(message, configuration=0, set_backs=1))
+        script.inject("DB", replace(message, configuration=2, set_backs=0))
+        assert not script.unread("BD", answer)
+        script.inject("DB", message)
+        assert script.unread("BD", answer)
+
+
+def test_messages_can_carry_the_largest_number_of_a_map() -> None:
+    request = VoteRequest(1, 1, 1, 1, False, False, NUMBER_MAX, NUMBER_MAX)
+    probe = Probe(1, 1, [], 1, 1, (), (), NUMBER_MAX, NUMBER_MAX, NUMBER_MAX)
+    assert decode_messages(encode_messages([request, probe])) == [request, probe]
+
+
+def test_a_voter_with_an_old_map_gets_no_entry_of_a_skipped_term() -> None:
+    """B's log would then be longer than C's and still list C, whose map lacks the move too."""
+    script = MissedMove("ABCD")
+    script.behind = "BC"
+    script.stop("B")
+    script.write(b"old")
+    backups = script.make_backups("AD")
+    script.move_to("ABD")
+    script.restore(backups)
+    script.start("B")
+    script.isolate("C")
+    script.run_ticks("BCDA", until=lambda: script.leads("A"))
+    script.stalled.clear()
+    script.cut("AB", "BA", "DB", "BD", "AC", "CA", "DC", "CD")
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.heal_with(b"old")
