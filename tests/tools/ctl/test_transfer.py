@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ import redis
 
 from compat_tests.servers import redis_program
 from meridian_resp.transfer.psync import Backlog, LinkError, Source
+from meridian_resp.transfer.rdb import Key, RdbReader
 from tests.harness.cluster_processes import ClusterProcess, wait_until
 from tests.meridian_resp.transfer.test_payloads import NEWER_STREAM, PRODUCERS
 from tests.tools.ctl.test_rdb_files import file_of
@@ -35,6 +36,7 @@ from tests.tools.ctl.transfers import (
     started_redis,
     url_of,
 )
+from tools.connection import Connection, Request
 from tools.ctl.output import Failure
 from tools.ctl.transfer.held_expiry import held, with_held_expiry
 from tools.ctl.transfer.source import parse_url
@@ -116,6 +118,129 @@ def test_fields_keep_their_expiry(
     single.flushall()
     assert ctl(single, "import", tmp_path / "dump.rdb") == 0
     assert single.hpexpiretime("hash", "a", "b") == [FUTURE_MS, -1]
+
+
+def write_around_dump(
+    monkeypatch: pytest.MonkeyPatch, before: Callable[[], object], after: Callable[[], object]
+) -> list[Request]:
+    """Makes the tool send its requests one by one, with writes around the first DUMP.
+
+    Returns the list that collects the requests.
+    """
+    pipeline, sent = Connection.pipeline, list[Request]()
+
+    def one_by_one(connection: Connection, requests: Sequence[Request]) -> Iterator[object]:
+        for request in requests:
+            is_first_dump = request[0] == "DUMP" and request not in sent
+            sent.append(request)
+            if is_first_dump:
+                before()
+            (answer,) = pipeline(connection, [request])
+            if is_first_dump:
+                after()
+            yield answer
+
+    monkeypatch.setattr(Connection, "pipeline", one_by_one)
+    return sent
+
+
+def exported_expiry(server: redis.Redis, path: Path, *options: str) -> tuple[bytes, int | None]:
+    """Exports the only key of a server; returns its payload and expiry."""
+    assert ctl(server, *options, "export", path) == 0
+    with path.open("rb") as file:
+        (key,) = [item for item in RdbReader(file, 1 << 20).items() if isinstance(item, Key)]
+    return key.payload, key.expire_at_ms
+
+
+@pytest.mark.parametrize(("usual", "other"), [(None, FUTURE_MS), (FUTURE_MS, None)])
+def test_an_exported_value_has_its_own_expiry(
+    new: redis.Redis,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    usual: int | None,
+    other: int | None,
+) -> None:
+    """One write changes the expiry, and the next one restores it."""
+    restore = partial(new.set, "key", "usual", pxat=usual)
+    restore()
+    write_around_dump(monkeypatch, partial(new.set, "key", "other", pxat=other), restore)
+    payload, expiry = exported_expiry(new, tmp_path / "dump.rdb")
+    assert expiry == (usual if b"usual" in payload else other)
+
+
+@pytest.mark.parametrize("expiry", [None, FUTURE_MS])
+def test_a_large_value_is_exported_in_a_transaction_only_if_its_expiry_changes(
+    new: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expiry: int | None
+) -> None:
+    new.set("key", b"first" + bytes(500_000))
+    overwrite = partial(new.set, "key", b"second" + bytes(500_000), pxat=expiry)
+    sent = write_around_dump(monkeypatch, new.ping, overwrite)
+    payload, found = exported_expiry(new, tmp_path / "dump.rdb")
+    assert found == expiry
+    assert (b"second" in payload) == (("MULTI",) in sent) == (expiry is not None)
+
+
+def test_small_values_share_transactions_of_limited_size(
+    new: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expiries = {b"{%d}%d" % (n % 2, n): FUTURE_MS + n for n in range(120)}
+    for name, expiry in expiries.items():
+        new.set(name, name + bytes(100_000 * name.startswith(b"{0}")), pxat=expiry)
+    sent = write_around_dump(monkeypatch, new.ping, new.ping)
+    assert ctl(new, "export", tmp_path / "dump.rdb") == 0
+    with (tmp_path / "dump.rdb").open("rb") as file:
+        keys = [item for item in RdbReader(file, 1 << 20).items() if isinstance(item, Key)]
+    assert {key.name: key.expire_at_ms for key in keys if key.name in key.payload} == expiries
+    assert sum(request[0] == "DUMP" for request in sent) == 120, "no transaction has failed"
+    assert 32 <= sent.count(("EXEC",)) <= 33  # 30 with two long values, and 2 or 3 others
+
+
+def test_a_sparse_string_counts_as_a_large_value(
+    single: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    single.setrange("key", 900_000, "end")
+    sent = write_around_dump(monkeypatch, single.ping, single.ping)
+    assert exported_expiry(single, tmp_path / "dump.rdb")[1] is None
+    assert ("MULTI",) not in sent
+
+
+def test_a_key_that_is_absent_while_it_is_measured_is_read_atomically(
+    single: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write = partial(single.set, "key", "second", pxat=FUTURE_MS)
+    sent = write_around_dump(monkeypatch, write, single.ping)
+    pipeline = Connection.pipeline
+
+    def delete_first(connection: Connection, requests: Sequence[Request]) -> Iterator[object]:
+        if ("TYPE", b"key") in requests:
+            single.delete("key")
+        return pipeline(connection, requests)
+
+    monkeypatch.setattr(Connection, "pipeline", delete_first)
+    single.set("key", "first")
+    assert exported_expiry(single, tmp_path / "dump.rdb")[1] == FUTURE_MS
+    assert sent.index(("MULTI",)) < sent.index(("DUMP", b"key"))
+
+
+def test_the_documented_permissions_allow_an_atomic_export(
+    single: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rules = "%R~* +@read +@connection +@transaction +function|dump +info +time +config|get"
+    single.execute_command("ACL", "SETUSER", "exporter", "on", ">word", *rules.split())
+    single.set("key", "value")
+    sent = write_around_dump(monkeypatch, single.ping, single.ping)
+    assert ctl(single, "--user", "exporter", "--password", "word", "export", tmp_path / "f") == 0
+    assert sent.count(("DUMP", b"key")) == sent.count(("EXEC",)) == 1
+
+
+@pytest.mark.parametrize("refused", ["multi", "exec", "type", "strlen"])
+def test_a_key_is_exported_although_its_transaction_is_refused(
+    single: redis.Redis, tmp_path: Path, refused: str
+) -> None:
+    single.execute_command(f"ACL SETUSER limited reset on >word ~* +@all -{refused}")
+    single.set("key", "value", pxat=FUTURE_MS)
+    login = "--user", "limited", "--password", "word"
+    assert exported_expiry(single, tmp_path / "dump.rdb", *login)[1] == FUTURE_MS
 
 
 def test_documents_are_exported_imported_and_migrated(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from itertools import islice
 from typing import BinaryIO, Final
 
+from cluster.slots import slot_of
 from meridian_resp.transfer.payloads import RdbType
 from meridian_resp.transfer.rdb import EXPIRING_FIELDS, Key, Library, RdbReader, RdbWriter
 from tools.connection import ErrorReply, Request, as_list
@@ -14,6 +16,9 @@ from tools.ctl.transfer.server import Server, Ticker, as_bytes, checked, is_pass
 
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
 _NOTES_MAX: Final = 100
+#: A transaction does not run in slices, so DUMP of a larger value in one would delay all clients.
+_ATOMIC_BYTES_MAX: Final = 256 << 10
+_ATOMIC_KEYS_MAX: Final = 25
 #: The first Redis that loads an RDB version.
 _FIRST_READERS: Final = {10: "7.0", 11: "7.2", 12: "7.4"}
 
@@ -206,10 +211,52 @@ def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
 
 
 def _dump(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
-    """Yields the keys that still exist, each with the expiry that belongs to its value.
+    """Yields the keys that still exist. A small value and its expiry are read atomically."""
+    batches = _batch_small_keys(server, names)
+    transactions = [_transaction(*batch) for batch in batches]
+    answers = iter(server.repeat([request for it in transactions for request in it]))
+    remaining = dict.fromkeys(names)
+    for batch, transaction in zip(batches, transactions, strict=True):
+        *_, results = islice(answers, len(transaction))
+        if isinstance(results, list):  # not EXECABORT, as when a long script has begun
+            for name, payload, expiry in zip(batch, results[::2], results[1::2], strict=True):
+                del remaining[name]
+                if payload is not None:
+                    yield _key(database, name, payload, expiry)
+    yield from _dump_between_expiries(server, database, list(remaining))
 
-    DUMP of a large value in a transaction would delay all clients. So only the keys whose expiry
-    changes during their DUMP are read in one.
+
+def _batch_small_keys(server: Server, names: list[bytes]) -> list[list[bytes]]:
+    """Groups keys into short transactions, of one slot in a cluster. Leaves out large values."""
+    kinds = server.repeat([("TYPE", name) for name in names])
+    # A sparse string takes far less memory than its payload.
+    requests = [
+        ("STRLEN", name) if kind == b"string" else ("MEMORY", "USAGE", name)
+        for name, kind in zip(names, kinds, strict=True)
+    ]
+    batches: list[list[bytes]] = []
+    room_bytes = 0
+    for name, answer in zip(names, server.repeat(requests), strict=True):
+        size_bytes = answer or 0  # a deleted key may come back before it is read
+        if not isinstance(size_bytes, int) or size_bytes > _ATOMIC_BYTES_MAX:
+            continue
+        if (
+            size_bytes >= room_bytes
+            or len(batches[-1]) == _ATOMIC_KEYS_MAX
+            or (server.is_cluster and slot_of(name) != slot_of(batches[-1][0]))
+        ):
+            batches.append([])
+            room_bytes = _ATOMIC_BYTES_MAX
+        batches[-1].append(name)
+        room_bytes -= size_bytes
+    return batches
+
+
+def _dump_between_expiries(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
+    """Uses a transaction only for a key whose expiry differs before and after its DUMP.
+
+    This misses a change that another write undoes in between. WATCH would detect that, but a large
+    key that is written all the time would then always need a transaction.
     """
     steps, again = ("PEXPIRETIME", "DUMP", "PEXPIRETIME"), []
     answers = server.connection.pipeline([(step, name) for name in names for step in steps])
@@ -220,11 +267,15 @@ def _dump(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
         elif payload is not None:
             yield _key(database, name, payload, after)
     for name in again:
-        transaction = [("MULTI",), ("DUMP", name), ("PEXPIRETIME", name), ("EXEC",)]
-        *_, results = map(checked, server.repeat(transaction))  # EXECABORT names no cause
+        *_, results = map(checked, server.repeat(_transaction(name)))  # EXECABORT names no cause
         payload, after = as_list(results)
         if payload is not None:
             yield _key(database, name, payload, after)
+
+
+def _transaction(*names: bytes) -> list[Request]:
+    reads = [(step, name) for name in names for step in ("DUMP", "PEXPIRETIME")]
+    return [("MULTI",), *reads, ("EXEC",)]
 
 
 def _key(database: int, name: bytes, payload: object, expiry: object) -> Key:
