@@ -138,7 +138,7 @@ class Recovery:
     def reset(self, request_id: int) -> None:
         """Declares this node lost if it has no keys. It leaves even if no leader answers."""
         state = self._state
-        if state.data.key_count():
+        if state.data.may_have_keys():
             state.outbox.refuse(request_id, RESET_WITH_KEYS)
             return
         state.resets.append(request_id)

@@ -384,27 +384,36 @@ async def add_uncounted_key(directory: Path, key: bytes) -> None:
         await engine.sync()
 
 
-@pytest.mark.parametrize("is_reset", [False, True])
-def test_a_node_whose_counts_are_wrongly_0_keeps_its_keys(is_reset: bool, tmp_path: Path) -> None:
+def test_a_node_whose_counts_are_wrongly_0_keeps_its_keys(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):
         assert ctl(node, "form") == 0
         wait_until(lambda: node.ask("SET {a}flushed 1") == b"+OK", 60, "it takes writes")
         assert node.ask("FLUSHALL", "SET {a}gone 1", "DEL {a}gone", "SAVE") == b"+OK"
         node.stop()
         trio.run(add_uncounted_key, node.directory, b"{a}kept")
-        if is_reset:
-            node.start()
-            wait_until(lambda: node.ask("GET {a}kept") == b"1", 60, "the key is served")
-            assert node.ask("CLUSTER RESET") == b"+OK"
-        else:
-            alone = [*node.command(), "--cluster-enabled", "no"]
-            refused = subprocess.run(alone, capture_output=True, timeout=20, check=False)
-            assert b"contains partitions of a cluster" in refused.stdout + refused.stderr
-            shutil.rmtree(node.directory / "cluster")
-            node.start()
+        alone = [*node.command(), "--cluster-enabled", "no"]
+        refused = subprocess.run(alone, capture_output=True, timeout=20, check=False)
+        assert b"contains partitions of a cluster" in refused.stdout + refused.stderr
+        shutil.rmtree(node.directory / "cluster")
+        node.start()
         assert ctl(node, "form") == 0
         assert node.ask("GET {a}kept") == b"1"
         wait_until(lambda: node.ask("DBSIZE") == b":1", 60, "the key is counted")
+
+
+def test_a_member_whose_counts_are_wrongly_0_is_not_reset(tmp_path: Path) -> None:
+    """The cluster would continue without the key, which has no other copy."""
+    with cluster_of(tmp_path, 2, options=(*OPTIONS, "--cluster-replicas", "1")) as nodes:
+        form(nodes)
+        other, node = nodes
+        key = node.led_keys()[0]
+        node.stop()
+        trio.run(add_uncounted_key, node.directory, key.encode())
+        node.start()
+        wait_until(lambda: other.ask(f"GET {key}") == b"1", 60, "the key is served")
+        assert b"containing keys" in node.ask("CLUSTER RESET")
+        assert other.ask(f"GET {key}") == b"1"
+        assert node.ask("FLUSHALL") == node.ask("CLUSTER RESET") == b"+OK"
 
 
 @pytest.mark.extended
