@@ -37,9 +37,9 @@ from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, ReportVoters
 from cluster.metadata.group import initial_group
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
 from cluster.metadata.loss import describe_loss, partitions_at_risk
-from cluster.metadata.member_changes import accept_old_copy
 from cluster.metadata.partition_changes import report_voters
 from cluster.metadata.records import DurableGroup, RecoveredMetadata, compacted
+from cluster.metadata.restores import accept_old_copy
 from cluster.metadata.start_history import has_diverged
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.unreported_moves import (

@@ -172,6 +172,17 @@ class ReportVoters(Value, frozen=True, tag=26):
     reports: tuple[VoterReport, ...]
 
 
+class ReportCaughtUp(Value, frozen=True, tag=35):
+    """A restored member has caught up on these slots, or no longer stores them.
+
+    Ignored unless `set_backs` is that of the member. Needs protocol version 15.
+    """
+
+    node: NodeId
+    set_backs: Number
+    slots: SlotSet
+
+
 class SplitPartitions(Value, frozen=True, tag=16):
     """Gives the upper half of each partition's slots to a new partition on the same nodes.
 
@@ -272,6 +283,7 @@ MapCommand = Union[
     DropCopies,
     ContinueFromCopies,
     AcceptLossOfSlots,
+    ReportCaughtUp,
 ]
 
 ID_BITS = 62

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cluster.encoding import NUMBER_MAX
 from cluster.identity import NodeId
 from cluster.metadata.loss import partitions_lost_with
-from cluster.metadata.member_changes import placeholders
+from cluster.metadata.restores import placeholders
 from cluster.metadata.values import ERA, ClusterMap, MapPartition
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 from cluster.slots import SLOT_COUNT, SlotSet

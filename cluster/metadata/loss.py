@@ -26,6 +26,7 @@ from cluster.metadata.partition_changes import (
     with_partitions,
 )
 from cluster.metadata.rejection import known_member, require
+from cluster.metadata.restores import find_catching_up, find_intact, with_lost_majorities
 from cluster.metadata.spreading import spread_partitions
 from cluster.metadata.values import (
     MAY_EMPTY,
@@ -71,10 +72,15 @@ def _switches_to(current: ClusterMap, partition: MapPartition, nodes: set[NodeId
 
 
 def partitions_at_risk(current: ClusterMap, nodes: Collection[NodeId]) -> list[MapPartition]:
-    """Returns the partitions that keep only a minority of their voters without these nodes."""
+    """Returns the partitions that keep only a minority of intact voters without these nodes."""
     pairs = [(p, set(current.voters_of(p))) for p in current.partitions.values()]
     # An acknowledged write is on a majority, so it survives if at least half of the voters do.
-    return [p for p, voters in pairs if 0 < 2 * len(voters.difference(nodes)) < len(voters)]
+    return [
+        p
+        for p, voters in pairs
+        if 0 < len(voters.difference(nodes)) < len(voters)
+        if 2 * len(find_intact(current, p).difference(nodes)) < len(voters)
+    ]
 
 
 def describe_loss(
@@ -237,6 +243,12 @@ def _next_home(current: ClusterMap, nodes: Collection[NodeId]) -> str:
 
 
 def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
+    left = _without_lost(current, command)
+    affected = [p for p in left.partitions.values() if set(p.voters).intersection(command.nodes)]
+    return with_lost_majorities(left, [p for p in affected if find_catching_up(left, p)])
+
+
+def _without_lost(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
     nodes = {known_member(current, node).node for node in command.nodes}
     require(bool(nodes), "no node is named")
     left = without_members(current, nodes)
@@ -264,7 +276,7 @@ def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
 
 
 def _with_orphans(current: ClusterMap, left: ClusterMap, nodes: set[NodeId]) -> ClusterMap:
-    """Like the rest of `accept_loss`, but keeps the partitions without voters."""
+    """Like the rest of `_without_lost`, but keeps the partitions without voters."""
     if (home := _next_home(current, nodes)) != current.home_datacenter:
         left = with_home(left, home)
     # The new voters may be running, and have later terms. So the old ones must freeze, too.

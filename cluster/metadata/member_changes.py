@@ -9,10 +9,9 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from cluster.identity import ID_BYTES, NodeId, id_from_bytes
+from cluster.identity import NodeId
 from cluster.membership.node_metadata import WEIGHT_MIN
 from cluster.metadata.commands import (
-    AcceptOldCopy,
     AddMember,
     BumpEpoch,
     RemoveMember,
@@ -27,6 +26,7 @@ from cluster.metadata.partition_changes import with_partitions, with_target
 from cluster.metadata.rejection import known_member, require, taking_member
 from cluster.metadata.start_history import with_ended_start, without_starts
 from cluster.metadata.values import (
+    CATCHING_UP_PREFIX,
     COUNTER_MAX,
     ClusterMap,
     MapMember,
@@ -34,12 +34,9 @@ from cluster.metadata.values import (
     Placements,
     nodes_in,
 )
+from cluster.slots import SlotSet
 
 MEMBERS_MAX = 1000
-#: The first protocol version in which `AcceptOldCopy` changes the voters of partitions.
-_OLD_VOTERS_PROTOCOL = 10
-#: The first one in which it also changes those of a partition that has split but never moved.
-_OLD_PARENTS_PROTOCOL = 13
 
 
 def with_member(current: ClusterMap, member: MapMember) -> ClusterMap:
@@ -58,6 +55,8 @@ def without_members(current: ClusterMap, nodes: Collection[NodeId]) -> ClusterMa
         if node not in nodes
     }
     require(bool(members), "no member would be left")
+    for node in nodes:
+        current = current.with_slots_in(CATCHING_UP_PREFIX + node, SlotSet())
     return replace(
         without_starts(current, nodes),
         members=members,
@@ -94,39 +93,6 @@ def set_weight(current: ClusterMap, command: SetWeight) -> ClusterMap:
     require(is_weight, f"a weight is at least {WEIGHT_MIN}")
     member = known_member(current, command.node)
     return with_member(current, replace(member, chosen_weight=command.weight or None))
-
-
-def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
-    """Marks the member as set back.
-
-    If fewer than half of its voters are intact, a partition may have lost its last moves and
-    splits. It gets a newer configuration that has lost its majority, so it continues from the
-    longest log.
-    """
-    member = known_member(current, command.node)
-    member = replace(member, start=0, is_set_back=True, set_backs=member.set_backs + 1)
-    current = with_member(current, member)
-    if current.protocol < _OLD_VOTERS_PROTOCOL:
-        return current
-    changed, removed = [], dict.fromkeys(current.removed)
-    parents = {child.parent for child in current.partitions.values() if child.voters}
-    for partition in current.partitions.values():
-        voters = current.voters_of(partition)
-        intact = sum(not current.members[node].is_set_back for node in voters)
-        # The first voters of a partition may have yet to create it, which needs configuration 0.
-        is_first = not partition.configuration and partition.nodes() == set(voters)
-        if current.protocol >= _OLD_PARENTS_PROTOCOL and partition.number in parents:
-            is_first = False  # or its leader would repeat the split with old records
-        if member.node in partition.voters and 2 * intact < len(partition.voters) and not is_first:
-            gone, number = placeholders(len(voters)), partition.configuration + 1
-            removed |= dict.fromkeys(gone)
-            changed.append(replace(partition, voters=(*voters, *gone), configuration=number))
-    return with_partitions(replace(current, removed=tuple(removed)), *changed)
-
-
-def placeholders(count: int) -> list[NodeId]:
-    """Returns ids for removed voters. No node has them: ids of nodes are UUIDs of version 4."""
-    return [NodeId(id_from_bytes(n.to_bytes(ID_BYTES, "big"))) for n in range(1, count + 1)]
 
 
 def remove_member(current: ClusterMap, command: RemoveMember) -> ClusterMap:

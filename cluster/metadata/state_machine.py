@@ -20,6 +20,7 @@ from cluster.metadata import (
     loss,
     member_changes,
     partition_changes,
+    restores,
 )
 from cluster.metadata.commands import (
     BumpEpoch,
@@ -100,7 +101,8 @@ _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.RemoveMember: member_changes.remove_member,
     commands.AcceptLoss: loss.accept_loss,
     commands.AcceptLossOfSlots: loss.accept_loss,
-    commands.AcceptOldCopy: member_changes.accept_old_copy,
+    commands.AcceptOldCopy: restores.accept_old_copy,
+    commands.ReportCaughtUp: restores.report_caught_up,
     commands.ReplaceMember: member_changes.replace_member,
     commands.SetConfigEpoch: member_changes.set_config_epoch,
     commands.BumpEpoch: member_changes.bump_epoch,

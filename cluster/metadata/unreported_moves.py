@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping
 from cluster.identity import NodeId
 from cluster.metadata.commands import ReportVoters, VoterReport
 from cluster.metadata.loss import partitions_lost_with
+from cluster.metadata.restores import find_intact
 from cluster.metadata.values import ClusterMap, MapPartition
 from cluster.reports import CopiesReport, CopyReport, NodeReport
 
@@ -96,5 +97,5 @@ def _losing_majority(current: ClusterMap, lost: Collection[NodeId]) -> list[MapP
         partition
         for number, partition in current.partitions.items()
         if number not in failing_over and not set(partition.voters).isdisjoint(lost)
-        if 2 * len(set(current.voters_of(partition)).difference(lost)) <= len(partition.voters)
+        if 2 * len(find_intact(current, partition).difference(lost)) <= len(partition.voters)
     ]

@@ -46,6 +46,8 @@ COPIES_PREFIX = "copies "
 TAKEN_BACK_PREFIX = "taken back "
 #: Followed by the id of a member; see start_history.py.
 STARTS_PREFIX = "starts "
+#: With the id of a restored member: the slots whose replicas on it have not caught up yet.
+CATCHING_UP_PREFIX = "catching up "
 #: The slots that the running failover may empty.
 MAY_EMPTY = "may empty"
 #: The first protocol version with these two settings.
@@ -340,6 +342,10 @@ class ClusterMap(Value, frozen=True):
             if name.startswith(TAKEN_BACK_PREFIX)
         }
 
+    def catching_up(self, node: str) -> SlotSet:
+        """Returns the slots whose replicas on a restored member have not caught up yet."""
+        return self.slots_in(CATCHING_UP_PREFIX + node)
+
     def slots_in(self, setting: str) -> SlotSet:
         """Returns the value of a setting that lists slots."""
         return SlotSet.parse(self.settings.get(setting, ""))
@@ -431,7 +437,7 @@ class ClusterMap(Value, frozen=True):
             yield f"the copies of a datacenter are not 1 to {REPLICAS_MAX}"
             return
         try:
-            _ = self.taken_back, self.slots_in(MAY_EMPTY)
+            _ = self.taken_back, self.slots_in(MAY_EMPTY), *map(self.catching_up, self.members)
         except ValueError:
             yield "a setting that lists slots is malformed"
         yield from self._flaws_of_slots()

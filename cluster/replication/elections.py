@@ -59,7 +59,10 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     # A removed voter may be the only node that has the entry which removes it. If the others were
     # restored, that can even be a committed entry.
     is_needed = group.configuration_index > log.applied or group.quorum.has_lost_majority
-    is_needed |= group.target.has_restored_voter and state.name in group.target.reported
+    if group.has_restored_voter:
+        # All members must vote after the loss of a majority, so any of them can block the others.
+        members = group.members if group.target.needs_all_votes else ()
+        is_needed |= state.name in group.target.reported + members
     return is_needed or state.name in group.replicas
 
 
@@ -115,7 +118,8 @@ def _ask(
     is_hand_over: bool = False,
 ) -> None:
     log = group.log
-    for name in group.members:
+    former = group.target.reported if group.has_restored_voter else ()
+    for name in dict.fromkeys(group.members + former):
         link = state.links.get(name)
         if link is None:
             continue
@@ -203,6 +207,20 @@ def take_missed_change(state: NodeState, group: Group) -> None:
         state.step_down(group, group.term)
 
 
+def take_restores(state: NodeState, restored: set[str]) -> None:
+    """Acts on a new map in which older copies of these nodes were accepted.
+
+    This node can be among them: if no member answers, it starts with the map of its older copy.
+    """
+    is_own = state.name in restored
+    for group in state.groups.values():
+        if group.has_copy and (is_own or not restored.isdisjoint(group.replicas)):
+            take_missed_change(state, group)
+        if is_own:
+            group.is_recovering = True
+            state.save(group)
+
+
 def _is_marked(group: Group, request: VoteRequest) -> bool:
     """Whether this node's vote counts only together with the votes of all other voters.
 
@@ -264,16 +282,18 @@ def has_won(group: Group) -> bool:
     votes, target = group.votes, group.target
     if group.quorum.has_lost_majority and not votes.keys() >= set(group.members):
         return False
-    # An older copy of a directory may have lost the entries that added the map's voters.
-    later = set(target.reported) - target.removed if group.is_outdated else ()
+    # An older copy of a directory may have lost the entries that added the map's voters. Or it has
+    # lost entries after an unreported move, of which one of the map's voters has the last copy.
+    is_unsure = group.is_outdated or group.has_restored_voter
+    reported = set(target.reported) - target.removed if is_unsure else ()
     sets = group.quorum.sets
-    if later:
+    if group.is_outdated and reported:
         # After a recovery, a log can have a new term and still list former voters. Their floors
         # are from earlier terms, so they would elect it beside the leader of the map's voters.
         sets += Quorum.of(Configuration(target.reported), target.removed).sets
     for voters, majority in sets:
         unmarked = sum([not votes.get(name, True) for name in voters])
-        if unmarked < majority and not votes.keys() >= {*voters, *later}:
+        if unmarked < majority and not votes.keys() >= {*voters, *reported}:
             return False
     return True
 

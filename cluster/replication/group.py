@@ -178,6 +178,12 @@ class Group:
         return self.configuration.number < self.target.configuration
 
     @property
+    def has_restored_voter(self) -> bool:
+        """Whether a voter in the log or the map was once restored from an older copy."""
+        target = self.target
+        return not target.restored.isdisjoint(target.reported + target.wanted + self.replicas)
+
+    @property
     def newest_configuration(self) -> int:
         """The number of the newest configuration in the log or the map."""
         return max(self.configuration.number, self.target.configuration)

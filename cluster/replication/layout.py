@@ -9,6 +9,7 @@ import attrs
 
 from cluster.identity import NodeId
 from cluster.metadata.values import ERA, ClusterMap, MapPartition, voters_wanted
+from cluster.replication.configuration import Configuration, Quorum
 from cluster.slots import SlotSet
 
 
@@ -30,8 +31,10 @@ class Target:
     """All voters were lost. The copies must not change until the map has chosen one."""
     is_unconfirmed: bool = False
     """A switchover was taken back, and a leader with an older map might still carry it out."""
-    has_restored_voter: bool = False
-    """One of the reported or wanted voters was once restored from an older copy."""
+    restored: frozenset[str] = frozenset()
+    """The members that were once restored from older copies."""
+    needs_all_votes: bool = False
+    """Most reported voters are removed; for a new group from a split, those of its parent."""
 
 
 def digest_restores(cluster_map: ClusterMap) -> int:
@@ -50,6 +53,7 @@ class Layout:
         continued: the partitions for which a failover has just chosen this node's copy.
         remote_nodes: the members that have remote copies.
         set_backs: how often the node's data directory was restored from an older copy.
+        catching_up: the slots that the node has not reported as caught up since its last restore.
         restores: the result of `digest_restores`.
         starts: the nonce of the last recorded start of each other member that has one.
     """
@@ -61,6 +65,7 @@ class Layout:
         self.cluster = str(former[0].cluster if former else cluster_map.cluster)
         self.removed = frozenset(map(str, cluster_map.removed))
         self.set_backs = self.set_backs_of(name)
+        self.catching_up = cluster_map.catching_up(name)
         self.restores = digest_restores(cluster_map)
         self.starts: dict[str, int] = {
             node: it.start for node, it in cluster_map.members.items() if it.start and node != name
@@ -71,7 +76,7 @@ class Layout:
         self.orphans = frozenset([partition.number for partition in cluster_map.orphans()])
         copies = cluster_map.copies
         self._unconfirmed = SlotSet.union(cluster_map.taken_back.values())
-        self._restored = {node for node, other in cluster_map.members.items() if other.set_backs}
+        self._restored = frozenset(str(n) for n, m in cluster_map.members.items() if m.set_backs)
         self._basis = self.removed, home, copies, self._unconfirmed, self._restored
         self.remote_nodes = tuple(
             str(node)
@@ -121,6 +126,8 @@ class Layout:
         wanted = tuple(map(str, voters_wanted(partition.placements, self.map.home_datacenter)))
         reported = tuple(map(str, partition.voters))
         remote = tuple(map(str, self.map.remote_of(partition.placements)))
+        parent = None if partition.parent is None else self.partitions.get(partition.parent)
+        known = Configuration(partition.voters or (parent.voters if parent else ()))
         return Target(
             wanted,
             reported,
@@ -129,7 +136,8 @@ class Layout:
             remote,
             is_frozen=number in self.orphans,
             is_unconfirmed=bool(self._unconfirmed & partition.slots),
-            has_restored_voter=not self._restored.isdisjoint(reported + wanted),
+            restored=self._restored,
+            needs_all_votes=Quorum.of(known, self.removed).has_lost_majority,
         )
 
     def wanted_slots(self, number: int, slots: SlotSet) -> SlotSet:

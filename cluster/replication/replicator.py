@@ -19,7 +19,9 @@ from random import Random
 
 import attrs
 
-from cluster.metadata.commands import VoterReport
+from cluster.identity import NodeId
+from cluster.metadata.commands import ReportCaughtUp, VoterReport
+from cluster.metadata.restores import find_kept
 from cluster.metadata.values import ClusterMap
 from cluster.raft import Role
 from cluster.replication import catch_up, copies, elections, remote, sender
@@ -52,6 +54,7 @@ from cluster.replication.sender import Write
 from cluster.replication.state import NodeState, Save
 from cluster.replication.store import GroupStore
 from cluster.replication.timers import run_timers
+from cluster.slots import SlotSet
 from storage.errors import StorageError
 
 #: How late a keepalive may be, as a fraction of its interval.
@@ -128,6 +131,8 @@ class Replicator:
         self._waits = QuorumWaits()
         #: Equals `state.timers_at` if the next timer is only the routine check of peers.
         self._routine_at = float("inf")
+        #: When `take_caught_up` looks at the copies again.
+        self._caught_up_at = float("-inf")
         self._adopted: Adopted | None = None
         #: A pending change of `is_fsync_always`: the new value, and the log offset or journal save
         #: that must be durable first.
@@ -194,9 +199,7 @@ class Replicator:
                 if group.leader is None and group not in state.leaderless:
                     state.lose_leader(group)
         if earlier is not None and (restored := layout.restored_since(earlier)):
-            for group in state.copies.values():
-                if not restored.isdisjoint(group.replicas):
-                    elections.take_missed_change(state, group)
+            elections.take_restores(state, restored)
         for partition in layout.own:
             state.find(partition.number)
         state.attach_all()
@@ -212,6 +215,19 @@ class Replicator:
         reports = list(self.state.reports.values())
         self.state.reports.clear()
         return reports
+
+    def take_caught_up(self) -> ReportCaughtUp | None:
+        """Returns this node's progress after a restore, every `retry_s` until the map has it."""
+        state, layout = self.state, self.state.layout
+        if layout is None or not layout.catching_up or state.now < self._caught_up_at:
+            return None
+        self._caught_up_at = state.now + state.options.retry_s
+        node, slots = NodeId(state.name), layout.catching_up
+        for partition in find_kept(layout.map, node):
+            group = state.copies.get(partition.number)
+            intact = SlotSet() if group is None or group.is_recovering else group.slots
+            slots -= partition.slots - intact
+        return ReportCaughtUp(node, layout.set_backs, slots) if slots else None
 
     def _review(self, layout: Layout) -> None:
         state = self.state

@@ -307,6 +307,8 @@ class ClusterServing:
         reports = self.replicas.core.take_reports()
         if reports:
             self._port.request_nowait(ReportVoters(tuple(reports)), lambda answer: None)
+        if caught_up := self.replicas.core.take_caught_up():
+            self._port.request_nowait(caught_up, lambda answer: None)
 
     def end_wait(self, session: Session, refusal: str = "") -> bool:
         """See `Forwarding.end_wait`. A request that waits on this node is cancelled at once.

@@ -231,6 +231,47 @@ def test_backups_from_a_rolling_restart_are_restored(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
+def test_older_copies_are_accepted_and_started_one_at_a_time(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 6, options=(*OPTIONS, "--cluster-node-timeout", "3000")) as nodes:
+        join(*nodes)
+        wait_settled(nodes[0], 0)
+        write_all(nodes[0], "1")
+        ids = {node.number: document(node)["node"] for node in nodes}
+        voters = {it["node"] for it in document(nodes[0], "NODES") if it["is_metadata_voter"]}
+        first, second, drained = sorted(nodes, key=lambda node: ids[node.number] in voters)[:3]
+        asked = next(node for node in nodes if node not in (first, second, drained))
+        for node in (first, second):
+            node.stop()
+            shutil.copytree(node.directory, tmp_path / f"backup{node.number}")
+            node.start()
+            wait_healthy(nodes)
+        assert ctl(asked, "drain", ids[drained.number], "--wait") == 0
+        wait_settled(asked, KEYS)
+        write_all(asked, "2")
+        shared = voting_slots(first) & voting_slots(second)
+        assert shared
+        for node in (first, second):
+            node.kill()
+            shutil.rmtree(node.directory)
+            shutil.move(tmp_path / f"backup{node.number}", node.directory)
+        wait_until(lambda: is_noticed(asked, [first, second]), 90, "both are declared dead")
+
+        def find_waiting() -> dict[str, str]:
+            settings = document(asked)["settings"]
+            return {n: slots for n, slots in settings.items() if n.startswith("catching up ")}
+
+        assert ctl(asked, "recover", "--yes", "--accept-old-copy", ids[first.number]) == 0
+        first.start()
+        waiting = {f"catching up {ids[first.number]}": str(shared)}
+        wait_until(lambda: find_waiting() == waiting, 60, "the other slots have caught up")
+        assert ctl(asked, "recover", "--yes", "--accept-old-copy", ids[second.number]) == 0
+        second.start()
+        wait_until(lambda: not find_waiting(), 60, "all slots have caught up")
+        wait_healthy(nodes)
+        assert read_all(first) == [b"2"] * KEYS
+
+
+@pytest.mark.extended
 def test_keys_of_a_moved_partition_return_from_a_safety_copy(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

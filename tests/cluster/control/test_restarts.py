@@ -509,7 +509,8 @@ def test_a_copy_that_is_older_than_the_recorded_starts_follows(
     monkeypatch.setattr(start_history, "STARTS_MAX", 2)
     world = formed()
     asked = accept_copies_from_long_ago(world, is_known=True)
-    assert max(len(text.split()) for text in map_of(asked).settings.values()) == 2
+    starts = [text for name, text in map_of(asked).settings.items() if name.startswith("starts ")]
+    assert max(len(text.split()) for text in starts) == 2
     for machine in world.machines:
         world.world.start(machine)
         world.run_until(world.is_agreed)

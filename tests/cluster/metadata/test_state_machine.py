@@ -80,13 +80,14 @@ def test_all_commands_are_drawn() -> None:
             command = some_command(rng, current)
             current, result = apply(current, command)
             (applied if result.is_applied else rejected).add(type(command))
-    # These need members with protocol version 5 or 6; test_datacenters.py draws them.
+    # These need members with later protocol versions; see test_datacenters.py, test_restores.py.
     known = set(get_args(commands.MapCommand)) - {
         commands.SetCopies,
         commands.SetHome,
         commands.DropCopies,
         commands.ContinueFromCopies,
         commands.AcceptLossOfSlots,
+        commands.ReportCaughtUp,
     }
     assert known == applied
     assert known - rejected <= {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 from msgspec.structs import replace
 
@@ -27,8 +29,9 @@ class MissedMove(Script):
 
     maps: DatacenterMaps
 
-    def __init__(self, nodes: str) -> None:
-        super().__init__(maps=DatacenterMaps(datacenter_map({"dc1": nodes}, ["ABC"])))
+    def __init__(self, nodes: str, groups: Sequence[str] = ("ABC",), remote: str = "") -> None:
+        datacenters = {"dc1": nodes, "dc2": remote} if remote else {"dc1": nodes}
+        super().__init__(maps=DatacenterMaps(datacenter_map(datacenters, groups)))
         self.behind = "B"
         self.write(b"old", need=3)
 
@@ -52,15 +55,15 @@ class MissedMove(Script):
         self.checkers.ignored = names
         assert self.maps.apply(AcceptLoss(tuple(names), self.maps.newest.epoch))
 
-    def restore(self, backups: dict[str, Disk]) -> None:
+    def restore(self, backups: dict[str, Disk], *, has_map: bool = True) -> None:
         for name in backups:
-            self.stop(name)
+            self.kill(name, "")
             assert self.maps.apply(AcceptOldCopy(name))
         self.disks.update(backups)
         self.checkers = Checkers(self.disks, self.stores, is_committed_kept=False)
         self.checkers.has_old_copies = True
         for name, disk in backups.items():
-            disk.epoch = self.maps.newest.epoch
+            disk.epoch = self.maps.newest.epoch if has_map else disk.epoch
             self.start(name)
 
     def heal_with(self, value: bytes) -> None:
@@ -151,8 +154,10 @@ def test_a_restored_voter_does_not_revive_a_paused_leader(behind: str) -> None:
 
 
 def test_restored_voters_elect_no_node_whose_map_lacks_their_restore() -> None:
-    """B has missed a split. A starts before C is accepted, so the map keeps its configuration."""
+    """B has missed a split. In version 14, the map keeps its configuration if A starts first."""
     script = MissedMove("ABC")
+    members = {n: replace(it, protocol_max=14) for n, it in script.maps.newest.members.items()}
+    script.maps.change(members=members, protocol=14)
     backups = script.make_backups("AC")
     script.write(b"old", need=3)
     script.stop("B")
@@ -160,8 +165,7 @@ def test_restored_voters_elect_no_node_whose_map_lacks_their_restore() -> None:
     script.run_ticks()
     for name, disk in backups.items():
         script.restore({name: disk})
-        members = script.maps.newest.members
-        script.maps.change(members={**members, name: replace(members[name], is_set_back=False)})
+        script.maps.record_start(name)
     assert script.maps.newest.partitions[1].configuration == 0
     script.start("B")
     assert not script.run_ticks(until=lambda: script.leads("B"))
@@ -233,3 +237,45 @@ def test_a_voter_with_an_old_map_gets_no_entry_of_a_skipped_term() -> None:
     script.cut("AB", "BA", "DB", "BD", "AC", "CA", "DC", "CD")
     assert not script.run_ticks(until=lambda: script.leads("B"))
     script.heal_with(b"old")
+
+
+def test_restored_new_voters_elect_no_shorter_log_than_a_voter_in_the_map() -> None:
+    """The move is in all logs of A, B and C, but not in the map. Only C has the last write."""
+    script = MissedMove("ABCDE")
+    script.behind = ""
+    backups = script.make_backups("DE")
+    script.elect("C")
+    script.maps.withholds_moves = True
+    script.maps.move(1, "DEB")
+    script.maps.do_duties({})
+    assert script.run_ticks("ABDEC", until=lambda: script.group("C").configuration.number == 2)
+    script.run_ticks("AB", seconds=0.01)
+    script.isolate("A")
+    script.isolate("B")
+    assert script.is_answered(script.send("C", "SET", b"k", b"new"))
+    script.restore(backups)
+    script.stalled.clear()
+    script.isolate("C")
+    assert not script.run_ticks(until=lambda: any(map(script.leads, "ABDE")))
+    script.maps.withholds_moves = False
+    script.heal_with(b"new")
+
+
+def test_a_restored_voter_that_gets_its_map_late_marks_its_votes() -> None:
+    """A starts while no member answers. It has forgotten the write that only C still has."""
+    script = MissedMove("ABC")
+    script.behind = ""
+    backups = script.make_backups("A")
+    script.elect("C")
+    script.isolate("B")
+    assert script.is_answered(script.send("C", "SET", b"k", b"new"))
+    script.stop("C")
+    script.restore(backups, has_map=False)
+    script.run_ticks(seconds=0.1)
+    assert script.disks["A"].epoch == script.maps.newest.epoch
+    script.stalled.clear()
+    assert not script.run_ticks(until=lambda: bool(script.leader()))
+    assert script.maps.newest.catching_up("A")
+    script.start("C")
+    script.heal_with(b"new")
+    assert script.run_ticks(until=lambda: not script.maps.newest.catching_up("A"))

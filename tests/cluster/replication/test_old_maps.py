@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from cluster.encoding import NUMBER_MAX
 from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, VoterReport
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
-from cluster.metadata.member_changes import accept_old_copy
+from cluster.metadata.restores import accept_old_copy
 from cluster.metadata.values import Predecessor
 from cluster.overview import Overview
 from cluster.replication.layout import Layout

@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
-from cluster.metadata.member_changes import placeholders
+from cluster.metadata.restores import placeholders
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.routing.replicas import LEADERSHIP_LOST
 from tests.harness.failing_files import FailWhile

@@ -14,7 +14,7 @@ from trio.abc import Clock
 
 from cluster.errors import ClusterStopped
 from cluster.metadata.commands import AcceptOldCopy
-from cluster.metadata.member_changes import accept_old_copy
+from cluster.metadata.restores import accept_old_copy
 from cluster.metadata.values import ERA
 from cluster.replication.messages import JournalRecord
 from cluster.slots import SlotSet, slot_of

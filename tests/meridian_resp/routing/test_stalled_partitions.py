@@ -7,7 +7,7 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
-from cluster.metadata.member_changes import placeholders
+from cluster.metadata.restores import placeholders
 from meridian_resp.server.http_wiring import Readiness, health
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers

@@ -78,6 +78,11 @@ class DatacenterMaps(Maps):
         if not (self.is_deaf or (self.withholds_moves and partition and partition.voters)):
             self.apply(commands.ReportVoters((report,)))
 
+    def record_start(self, name: str) -> None:
+        """Notes that an accepted older copy has started."""
+        members = self.newest.members
+        self.change(members={**members, name: replace(members[name], is_set_back=False)})
+
     def do_duties(self, reports: Mapping[NodeId, NodeReport]) -> bool:
         """Does what the leader of the metadata log does. Returns whether a failover has ended."""
         current = self.newest

@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from cluster.identity import ClusterId
-from cluster.metadata.commands import VoterReport
+from cluster.metadata.commands import ReportCaughtUp, VoterReport
+from cluster.metadata.restores import report_caught_up
 from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.slots import SlotSet
 
@@ -86,6 +87,11 @@ class Maps:
                 parent, number=new, slots=upper, voters=(), configuration=0, parent=number
             )
             self.change(replace(parent, slots=lower), child, next_partition=new + 1)
+
+    def report_caught_up(self, report: ReportCaughtUp) -> None:
+        settings = report_caught_up(self.newest, report).settings
+        if settings != self.newest.settings:
+            self.change(settings=settings)
 
     def report(self, report: VoterReport) -> None:
         partition = self.newest.partitions[report.partition]

@@ -105,15 +105,17 @@ class OldMapWorld(MissedSplitWorld):
 
     def _restore(self, backups: dict[str, Disk]) -> None:
         """Replaces the disks of stopped nodes, and accepts all of them."""
-        self._forget_logs()
-        self.checkers.has_old_copies = True
-        self.disks.update(backups)
         for name, disk in backups.items():
-            disk.is_full, disk.error_chance, disk.kill_chance = False, 0.0, 0.0
-            self.stores[name] = disk.open_store()
+            self._replace_disk(name, disk)
             assert self.maps.apply(AcceptOldCopy(name))
         for disk in backups.values():
             disk.epoch = self.maps.newest.epoch  # a node serves only after the map has its start
+
+    def _replace_disk(self, name: str, disk: Disk) -> None:
+        self._forget_logs()
+        self.checkers.has_old_copies = True
+        disk.is_full, disk.error_chance, disk.kill_chance = False, 0.0, 0.0
+        self.disks[name], self.stores[name] = disk, disk.open_store()
 
     def _find_voters_markers(self, slots: SlotSet) -> dict[int, int] | None:
         """Returns the newest marker of each slot on its voters; None if a slot has none."""

@@ -16,6 +16,7 @@ from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.missed_moves import MissedMoveWorld
 from tests.sim.replication.missed_splits import MissedSplitWorld
 from tests.sim.replication.old_maps import LaggingWorld, OldCopyWorld, OldMapWorld, SwitchoverWorld
+from tests.sim.replication.restores_in_turn import RestoreInTurnWorld
 from tests.sim.replication.world import World
 
 #: One of so many histories has voters that miss splits.
@@ -31,6 +32,7 @@ def run_seed(
     has_old_maps: bool = False,
     has_old_copies: bool = False,
     has_missed_moves: bool = False,
+    has_restores_in_turn: bool = False,
 ) -> Counter[str]:
     """Run one history and return what happened in it.
 
@@ -51,6 +53,8 @@ def run_seed(
         kind, changes = OldCopyWorld, {"has_datacenters": has_datacenters}
     if has_missed_moves:
         kind, changes = MissedMoveWorld, {"has_datacenters": has_datacenters}
+    if has_restores_in_turn:
+        kind, changes = RestoreInTurnWorld, {"has_datacenters": has_datacenters}
     world = kind(seed, changes=changes, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
@@ -61,6 +65,7 @@ def run_seed(
         replay += " --old-maps" if has_old_maps else ""
         replay += " --old-copies" if has_old_copies else ""
         replay += " --missed-moves" if has_missed_moves else ""
+        replay += " --restores-in-turn" if has_restores_in_turn else ""
         raise AssertionError(f"{error}\nreplay with: {replay}") from error
     return world.counts
 
@@ -97,9 +102,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--old-maps", action="store_true", help="recoveries from an old map")
     parser.add_argument("--old-copies", action="store_true", help="nodes restored from backups")
     parser.add_argument("--missed-moves", action="store_true", help="old maps after a recovery")
+    parser.add_argument("--restores-in-turn", action="store_true", help="accepted one at a time")
     options = parser.parse_args(arguments)
-    if (options.old_copies or options.missed_moves) and options.engine:
-        parser.error("--old-copies and --missed-moves cannot copy the disks of --engine")
+    if (options.old_copies or options.missed_moves or options.restores_in_turn) and options.engine:
+        parser.error("histories with restored nodes cannot copy the disks of --engine")
     logging.disable(logging.ERROR)  # the storage engine reports each fault
     run = functools.partial(
         run_seed,
@@ -109,6 +115,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_old_maps=options.old_maps,
         has_old_copies=options.old_copies,
         has_missed_moves=options.missed_moves,
+        has_restores_in_turn=options.restores_in_turn,
     )
     return run_seeds(run, range(options.first, options.first + options.seeds))
 

@@ -301,6 +301,9 @@ class World:
             self.log(f"{process.name} reports {report}")
             self.counts["reports"] += 1
             self.maps.report(report)
+        if caught_up := process.core.take_caught_up():
+            self.log(f"{process.name} reports {caught_up}")
+            self.maps.report_caught_up(caught_up)
         disk = process.disk
         if disk.epoch < self.maps.newest.epoch:
             disk.epoch = self.random.randint(disk.epoch + 1, self.maps.newest.epoch)

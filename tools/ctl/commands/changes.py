@@ -339,7 +339,7 @@ def run_recover(options: argparse.Namespace) -> Iterator[Line]:
             yield from _warn_of_other_copies(cluster.nodes(), old)
             if not options.yes:
                 _confirm()
-            done = "accepted; start the restored nodes when all of them are accepted"
+            done = "accepted"
             yield outcome_line(cluster.document("ACCEPT-OLD-COPY", *old), done)
             return
         unowned = cluster.status().slots_unowned
@@ -381,18 +381,20 @@ def require_no_lost_slots(status: Status, unowned_before: int) -> None:
 
 
 def _warn_of_other_copies(nodes: Sequence[Node], named: Sequence[str]) -> Iterator[Line]:
-    """A member counts as intact again after its start, which can hide the loss of a majority."""
+    """Before protocol version 15, a member counts as intact again as soon as it has started."""
     yield Line(
-        "Accept all older copies before you start any of them. Otherwise partitions can stay"
-        " unserved, or lose writes that intact nodes still have. If you have already started one,"
-        ' first read "Older copies of a data directory" in docs/cluster.md.',
+        "A partition in which most voters are older copies is served when all of them run."
+        " Accept all older copies before you start any of them, unless `CLUSTER INFO` shows a"
+        " meridian_protocol_version of 15 or more. Otherwise partitions can stay unserved, or lose"
+        ' writes that intact nodes still have. See "Older copies of a data directory" in'
+        " docs/cluster.md.",
         {},
     )
     for node in nodes:
         if node.is_member and node.status != "alive" and not _is_named(node, named):
             yield Line(
                 f"! {node.name or node.node} at {node.endpoint} is down, but this command does not"
-                " name it. If it is restored too, accept it before you start any restored node.",
+                " name it. If it is restored too, name it in the same command.",
                 {},
             )
 

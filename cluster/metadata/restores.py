@@ -1,0 +1,91 @@
+"""Applies the commands about members that run on older copies of their data directories.
+
+Such a member has lost entries that it acknowledged. It counts as intact in a partition only when
+it has reported that its replica has caught up. So the order in which an operator accepts, starts
+and removes nodes does not hide that a partition has lost its majority.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from cluster.identity import ID_BYTES, NodeId, id_from_bytes
+from cluster.metadata.commands import AcceptOldCopy, ReportCaughtUp
+from cluster.metadata.member_changes import with_member
+from cluster.metadata.partition_changes import with_partitions
+from cluster.metadata.rejection import known_member
+from cluster.metadata.values import CATCHING_UP_PREFIX, ClusterMap, MapPartition
+from cluster.slots import SlotSet
+
+#: The first protocol version in which `AcceptOldCopy` changes the voters of partitions.
+_OLD_VOTERS_PROTOCOL = 10
+#: The first one in which it also changes those of a partition that has split but never moved.
+_OLD_PARENTS_PROTOCOL = 13
+#: The first one in which the map lists the slots that a restored member has yet to catch up on.
+_CATCHING_UP_PROTOCOL = 15
+
+
+def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
+    """Marks the member as set back, and its replicas as catching up."""
+    member = known_member(current, command.node)
+    member = replace(member, start=0, is_set_back=True, set_backs=member.set_backs + 1)
+    current = with_member(current, member)
+    if current.protocol < _OLD_VOTERS_PROTOCOL:
+        return current
+    if current.protocol >= _CATCHING_UP_PROTOCOL:
+        slots = SlotSet.union(p.slots for p in find_kept(current, member.node))
+        current = current.with_slots_in(CATCHING_UP_PREFIX + member.node, slots)
+    voting = [p for p in current.partitions.values() if member.node in p.voters]
+    return with_lost_majorities(current, voting)
+
+
+def report_caught_up(current: ClusterMap, command: ReportCaughtUp) -> ClusterMap:
+    if known_member(current, command.node).set_backs != command.set_backs:
+        return current  # the report is from before another restore
+    left = current.catching_up(command.node) - command.slots
+    return current.with_slots_in(CATCHING_UP_PREFIX + command.node, left)
+
+
+def find_kept(current: ClusterMap, node: NodeId) -> list[MapPartition]:
+    """Returns the partitions of which a node has or gets a replica, including unreported parts."""
+    partitions = current.partitions.values()
+    return [p for p in partitions if node in p.nodes() or node in current.voters_of(p)]
+
+
+def find_catching_up(current: ClusterMap, partition: MapPartition) -> set[NodeId]:
+    """Returns the voters that were restored, and have not caught up since."""
+    return {n for n in current.voters_of(partition) if current.catching_up(n) & partition.slots}
+
+
+def find_intact(current: ClusterMap, partition: MapPartition) -> set[NodeId]:
+    """Returns the other voters that are members."""
+    return set(current.voters_of(partition)) - find_catching_up(current, partition)
+
+
+def with_lost_majorities(current: ClusterMap, partitions: Iterable[MapPartition]) -> ClusterMap:
+    """Makes those partitions continue from their longest log that have too few intact voters.
+
+    If fewer than half of its voters are intact, a partition may have lost its last moves and
+    splits. It gets a newer configuration that has lost its majority.
+    """
+    changed, removed = [], dict.fromkeys(current.removed)
+    parents = {child.parent for child in current.partitions.values() if child.voters}
+    for partition in partitions:
+        voters = current.voters_of(partition)
+        intact = [n for n in find_intact(current, partition) if not current.members[n].is_set_back]
+        # The first voters of a partition may have yet to create it, which needs configuration 0.
+        is_first = not partition.configuration and partition.nodes() == set(voters)
+        if current.protocol >= _OLD_PARENTS_PROTOCOL and partition.number in parents:
+            is_first = False  # or its leader would repeat the split with old records
+        if 2 * len(intact) < len(partition.voters) and not is_first:
+            gone, number = placeholders(len(voters)), partition.configuration + 1
+            removed |= dict.fromkeys(gone)
+            changed.append(replace(partition, voters=(*voters, *gone), configuration=number))
+    return with_partitions(replace(current, removed=tuple(removed)), *changed)
+
+
+def placeholders(count: int) -> list[NodeId]:
+    """Returns ids for removed voters. No node has them: ids of nodes are UUIDs of version 4."""
+    return [NodeId(id_from_bytes(n.to_bytes(ID_BYTES, "big"))) for n in range(1, count + 1)]

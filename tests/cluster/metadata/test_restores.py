@@ -1,0 +1,90 @@
+"""A restored member counts as intact only where it has caught up."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.metadata.commands import (
+    AcceptLoss,
+    AcceptOldCopy,
+    ReportCaughtUp,
+    SplitPartitions,
+    VoterReport,
+)
+from cluster.metadata.loss import describe_loss
+from cluster.metadata.unreported_moves import nodes_to_ask
+from cluster.metadata.values import CATCHING_UP_PREFIX
+from cluster.slots import ALL_SLOTS, SlotSet
+from tests.sim.replication.datacenters import DatacenterMaps, datacenter_map
+
+
+def restored_a(protocol: int = 15) -> DatacenterMaps:
+    """A, B and C vote in partitions 1 and 2, which have moved once. A was accepted and runs."""
+    first = datacenter_map({"dc1": "ABCD"}, ["ABC", "ABC", "BCD"])
+    members = {name: replace(it, protocol_max=protocol) for name, it in first.members.items()}
+    maps = DatacenterMaps(replace(first, members=members, protocol=protocol))
+    for number in 1, 2:
+        maps.report(VoterReport(number, tuple("ABC"), 2))
+    assert maps.apply(AcceptOldCopy("A"))
+    maps.record_start("A")
+    return maps
+
+
+def without_majority(maps: DatacenterMaps) -> list[int]:
+    current = maps.newest
+    partitions = current.partitions.values()
+    return [p.number for p in partitions if 2 * len(current.voters_of(p)) <= len(p.voters)]
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["restore", "loss"])
+def test_a_second_recovery_counts_only_the_replicas_that_have_caught_up(is_lost: bool) -> None:
+    maps = restored_a()
+    assert without_majority(maps) == []
+    assert maps.apply(ReportCaughtUp("A", 1, maps.newest.partitions[1].slots))
+    assert maps.apply(AcceptLoss(("B",), maps.newest.epoch) if is_lost else AcceptOldCopy("B"))
+    assert without_majority(maps) == [2]
+    assert maps.newest.partitions[2].configuration == 3
+
+
+def test_the_description_of_a_loss_counts_only_intact_voters() -> None:
+    maps = restored_a()
+    assert "2 of 3 partitions continue from a minority" in describe_loss(maps.newest, "B")[0]
+    assert nodes_to_ask(maps.newest, "B") == list("ACD")
+    assert maps.apply(ReportCaughtUp("A", 1, ALL_SLOTS))
+    assert "no key is lost" in describe_loss(maps.newest, "B")[0]
+    assert nodes_to_ask(maps.newest, "B") == []
+    assert maps.newest.settings == {}
+
+
+def test_a_report_from_before_the_last_restore_is_ignored() -> None:
+    maps = restored_a()
+    assert maps.apply(AcceptOldCopy("A"))
+    assert maps.apply(ReportCaughtUp("A", 1, ALL_SLOTS))
+    assert maps.newest.catching_up("A") == SlotSet.span(4, 11)
+
+
+def test_the_parts_of_a_later_split_have_not_caught_up_either() -> None:
+    maps = restored_a()
+    assert maps.apply(SplitPartitions((1,), maps.newest.epoch))
+    maps.report(VoterReport(4, tuple("ABC"), 3))
+    assert maps.apply(AcceptOldCopy("B"))
+    assert without_majority(maps) == [1, 2, 4]
+
+
+def test_a_removed_member_leaves_no_setting() -> None:
+    maps = restored_a()
+    assert maps.apply(AcceptLoss(("A",), maps.newest.epoch))
+    assert maps.newest.settings == {} and without_majority(maps) == []
+    assert not maps.apply(ReportCaughtUp("A", 1, ALL_SLOTS))
+
+
+def test_maps_of_version_14_stay_as_earlier_builds_compute_them() -> None:
+    maps = restored_a(14)
+    assert maps.apply(AcceptOldCopy("B"))
+    assert maps.newest.settings == {} and without_majority(maps) == []
+
+
+def test_a_map_with_malformed_slots_is_refused() -> None:
+    current = replace(restored_a().newest, settings={CATCHING_UP_PREFIX + "A": "all"})
+    assert list(current.flaws()) == ["a setting that lists slots is malformed"]
