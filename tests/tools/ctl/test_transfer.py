@@ -12,6 +12,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,7 @@ from tests.tools.ctl.transfers import (
 )
 from tools.connection import Connection, Request
 from tools.ctl.output import Failure
+from tools.ctl.progress import Pace
 from tools.ctl.transfer.held_expiry import held, with_held_expiry
 from tools.ctl.transfer.source import parse_url
 
@@ -121,9 +123,12 @@ def test_fields_keep_their_expiry(
 
 
 def write_around_dump(
-    monkeypatch: pytest.MonkeyPatch, before: Callable[[], object], after: Callable[[], object]
+    monkeypatch: pytest.MonkeyPatch,
+    before: Callable[[], object],
+    after: Callable[[], object],
+    times: int = 1,
 ) -> list[Request]:
-    """Makes the tool send its requests one by one, with writes around the first DUMP.
+    """Makes the tool send its requests one by one, with writes around the first DUMPs of a key.
 
     Returns the list that collects the requests.
     """
@@ -131,7 +136,7 @@ def write_around_dump(
 
     def one_by_one(connection: Connection, requests: Sequence[Request]) -> Iterator[object]:
         for request in requests:
-            is_first_dump = request[0] == "DUMP" and request not in sent
+            is_first_dump = request[0] == "DUMP" and sent.count(request) < times
             sent.append(request)
             if is_first_dump:
                 before()
@@ -141,17 +146,23 @@ def write_around_dump(
             yield answer
 
     monkeypatch.setattr(Connection, "pipeline", one_by_one)
+    monkeypatch.setattr("tools.ctl.commands.transfer.Pace", partial(Pace, interval_s=0))
     return sent
 
 
 def exported_expiry(server: redis.Redis, path: Path, *options: str) -> tuple[bytes, int | None]:
     """Exports the only key of a server; returns its payload and expiry."""
     assert ctl(server, *options, "export", path) == 0
+    return only_key(path)
+
+
+def only_key(path: Path) -> tuple[bytes, int | None]:
     with path.open("rb") as file:
         (key,) = [item for item in RdbReader(file, 1 << 20).items() if isinstance(item, Key)]
     return key.payload, key.expire_at_ms
 
 
+@pytest.mark.parametrize("length", [0, 500_000])
 @pytest.mark.parametrize(("usual", "other"), [(None, FUTURE_MS), (FUTURE_MS, None)])
 def test_an_exported_value_has_its_own_expiry(
     new: redis.Redis,
@@ -159,25 +170,55 @@ def test_an_exported_value_has_its_own_expiry(
     monkeypatch: pytest.MonkeyPatch,
     usual: int | None,
     other: int | None,
+    length: int,
 ) -> None:
     """One write changes the expiry, and the next one restores it."""
-    restore = partial(new.set, "key", "usual", pxat=usual)
+    restore = partial(new.set, "key", b"usual" + bytes(length), pxat=usual)
     restore()
-    write_around_dump(monkeypatch, partial(new.set, "key", "other", pxat=other), restore)
+    change = partial(new.set, "key", b"other" + bytes(length), pxat=other)
+    write_around_dump(monkeypatch, change, restore)
     payload, expiry = exported_expiry(new, tmp_path / "dump.rdb")
     assert expiry == (usual if b"usual" in payload else other)
 
 
 @pytest.mark.parametrize("expiry", [None, FUTURE_MS])
-def test_a_large_value_is_exported_in_a_transaction_only_if_its_expiry_changes(
+def test_a_large_value_that_changes_is_read_again_outside_a_transaction(
     new: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expiry: int | None
 ) -> None:
     new.set("key", b"first" + bytes(500_000))
     overwrite = partial(new.set, "key", b"second" + bytes(500_000), pxat=expiry)
     sent = write_around_dump(monkeypatch, new.ping, overwrite)
     payload, found = exported_expiry(new, tmp_path / "dump.rdb")
+    assert b"second" in payload
     assert found == expiry
-    assert (b"second" in payload) == (("MULTI",) in sent) == (expiry is not None)
+    assert not has_queued_commands(sent)
+
+
+def has_queued_commands(sent: list[Request]) -> bool:
+    return any(one == ("MULTI",) and next_one != ("EXEC",) for one, next_one in pairwise(sent))
+
+
+def test_a_large_value_that_keeps_changing_is_exported_only_on_request(
+    new: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    new.set("key", bytes(500_000), pxat=FUTURE_MS)
+    sent = write_around_dump(monkeypatch, partial(new.append, "key", "x"), new.ping, times=100)
+    assert ctl(new, "export", path := tmp_path / "dump.rdb") == 1
+    assert "--allow-changing" in capsys.readouterr().err
+    assert not path.exists()
+    assert ctl(new, "export", "--allow-changing", path) == 0
+    assert "may have the expiry of a later write" in capsys.readouterr().out
+    assert only_key(path)[1] == FUTURE_MS
+    assert not has_queued_commands(sent)
+
+
+def test_a_large_value_that_is_deleted_after_its_dump_is_left_out(
+    new: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    new.set("key", bytes(500_000), pxat=FUTURE_MS)
+    write_around_dump(monkeypatch, new.ping, partial(new.delete, "key"))
+    assert ctl(new, "export", "--allow-changing", tmp_path / "dump.rdb") == 0
+    assert "exported 0 keys" in capsys.readouterr().out
 
 
 def test_small_values_share_transactions_of_limited_size(
@@ -201,7 +242,7 @@ def test_a_sparse_string_counts_as_a_large_value(
     single.setrange("key", 900_000, "end")
     sent = write_around_dump(monkeypatch, single.ping, single.ping)
     assert exported_expiry(single, tmp_path / "dump.rdb")[1] is None
-    assert ("MULTI",) not in sent
+    assert not has_queued_commands(sent)
 
 
 def test_a_key_that_is_absent_while_it_is_measured_is_read_atomically(
@@ -227,14 +268,25 @@ def test_the_documented_permissions_allow_an_atomic_export(
 ) -> None:
     rules = "%R~* +@read +@connection +@transaction +function|dump +info +time +config|get"
     single.execute_command("ACL", "SETUSER", "exporter", "on", ">word", *rules.split())
-    single.set("key", "value")
+    single.mset({"key": "value", "large": bytes(500_000)})
     sent = write_around_dump(monkeypatch, single.ping, single.ping)
     assert ctl(single, "--user", "exporter", "--password", "word", "export", tmp_path / "f") == 0
-    assert sent.count(("DUMP", b"key")) == sent.count(("EXEC",)) == 1
+    assert sent.count(("DUMP", b"key")) == sent.count(("DUMP", b"large")) == 1
+    assert has_queued_commands(sent)
 
 
-@pytest.mark.parametrize("refused", ["multi", "exec", "type", "strlen"])
-def test_a_key_is_exported_although_its_transaction_is_refused(
+@pytest.mark.parametrize("refused", ["watch", "multi", "exec"])
+def test_an_export_names_the_refusal_that_keeps_it_from_noticing_changes(
+    single: redis.Redis, tmp_path: Path, refused: str, capsys: Any
+) -> None:
+    single.execute_command(f"ACL SETUSER limited reset on >word ~* +@all -{refused}")
+    single.set("key", bytes(500_000))
+    assert ctl(single, "--user", "limited", "--password", "word", "export", tmp_path / "f") == 1
+    assert f"'{refused}' command" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("refused", ["type", "strlen"])
+def test_a_key_is_exported_although_its_size_is_unknown(
     single: redis.Redis, tmp_path: Path, refused: str
 ) -> None:
     single.execute_command(f"ACL SETUSER limited reset on >word ~* +@all -{refused}")

@@ -73,6 +73,11 @@ def add(commands: Commands) -> None:
     )
     command.add_argument("file", metavar="FILE")
     command.add_argument("--replace", action="store_true", help="overwrite an existing file")
+    command.add_argument(
+        "--allow-changing",
+        action="store_true",
+        help="export a large key that keeps changing; it may get the expiry of a later write",
+    )
 
 
 def run_import(options: argparse.Namespace) -> Iterator[Line]:
@@ -170,7 +175,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
         with explained("No file was written"), _server(options) as server:
             descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
             with open(descriptor, "w+b") as file:
-                summary = yield from export(server, file)
+                summary = yield from export(server, file, allows_changing=options.allow_changing)
                 file.flush()
                 os.fsync(descriptor)
             _require_free(options, path)  # Redis or another export may have created it

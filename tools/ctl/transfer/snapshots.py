@@ -9,16 +9,20 @@ from typing import BinaryIO, Final
 from cluster.slots import slot_of
 from meridian_resp.transfer.payloads import RdbType
 from meridian_resp.transfer.rdb import EXPIRING_FIELDS, Key, Library, RdbReader, RdbWriter
-from tools.connection import ErrorReply, Request, as_list
+from tools.connection import ErrorReply, Request
 from tools.ctl.output import Failure, Line, plural, quoted, readable, size
 from tools.ctl.transfer.held_expiry import FIELD_EXPIRY, held
-from tools.ctl.transfer.server import Server, Ticker, as_bytes, checked, is_passing
+from tools.ctl.transfer.server import Server, Ticker, as_bytes
 
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
 _NOTES_MAX: Final = 100
 #: A transaction does not run in slices, so DUMP of a larger value in one would delay all clients.
 _ATOMIC_BYTES_MAX: Final = 256 << 10
 _ATOMIC_KEYS_MAX: Final = 25
+#: How often a larger value is read if it changes meanwhile.
+_READS_MAX: Final = 5
+#: The reply of PEXPIRETIME for a key that does not exist.
+_NO_KEY: Final = -2
 #: The first Redis that loads an RDB version.
 _FIRST_READERS: Final = {10: "7.0", 11: "7.2", 12: "7.4"}
 
@@ -179,8 +183,13 @@ def _progress(text: str, phase: str, reader: RdbReader, keys: int) -> Line:
     )
 
 
-def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
-    """Writes all keys and libraries; yields progress, and returns the summary."""
+def export(
+    server: Server, file: BinaryIO, *, allows_changing: bool = False
+) -> Generator[Line, None, Line]:
+    """Writes all keys and libraries; yields progress, and returns the summary.
+
+    With `allows_changing`, a large value that changes during its read causes only a note.
+    """
     writer, ticker, count = RdbWriter(file), Ticker(server.pace), 0
     has_documents = False
     server.require_current()
@@ -191,7 +200,10 @@ def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
         yield Line(f"note: {note}", {"event": "note", "text": note})
     for database in databases:
         for names in server.scan(database):
-            for key in _dump(server, database, names):
+            for key in _dump(server, database, names, allows_changing):
+                if isinstance(key, Line):
+                    yield key
+                    continue
                 writer.add(key)
                 count += 1
                 has_documents |= key.payload[0] == RdbType.MODULE
@@ -210,8 +222,10 @@ def export(server: Server, file: BinaryIO) -> Generator[Line, None, Line]:
     )
 
 
-def _dump(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
-    """Yields the keys that still exist. A small value and its expiry are read atomically."""
+def _dump(
+    server: Server, database: int, names: list[bytes], allows_changing: bool
+) -> Iterator[Key | Line]:
+    """Yields notes, and the keys that still exist. Reads small values in transactions."""
     batches = _batch_small_keys(server, names)
     transactions = [_transaction(*batch) for batch in batches]
     answers = iter(server.repeat([request for it in transactions for request in it]))
@@ -223,7 +237,7 @@ def _dump(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
                 del remaining[name]
                 if payload is not None:
                     yield _key(database, name, payload, expiry)
-    yield from _dump_between_expiries(server, database, list(remaining))
+    yield from _dump_watched(server, database, list(remaining), allows_changing)
 
 
 def _batch_small_keys(server: Server, names: list[bytes]) -> list[list[bytes]]:
@@ -252,25 +266,51 @@ def _batch_small_keys(server: Server, names: list[bytes]) -> list[list[bytes]]:
     return batches
 
 
-def _dump_between_expiries(server: Server, database: int, names: list[bytes]) -> Iterator[Key]:
-    """Uses a transaction only for a key whose expiry differs before and after its DUMP.
-
-    This misses a change that another write undoes in between. WATCH would detect that, but a large
-    key that is written all the time would then always need a transaction.
-    """
-    steps, again = ("PEXPIRETIME", "DUMP", "PEXPIRETIME"), []
-    answers = server.connection.pipeline([(step, name) for name in names for step in steps])
+def _dump_watched(
+    server: Server, database: int, names: list[bytes], allows_changing: bool
+) -> Iterator[Key | Line]:
+    """Reads values outside transactions. Raises Failure for one that changes during every read."""
+    # The first reads are not repeated as a whole, so only one payload is in memory at a time.
+    answers = server.connection.pipeline([it for name in names for it in _watched_read(name)])
+    again = []
     for name in names:
-        before, payload, after = three = next(answers), next(answers), next(answers)
-        if any(map(is_passing, three)) or before != after or (after == -2) != (payload is None):
+        _, payload, expiry, _, unchanged = read = list(islice(answers, len(_watched_read(name))))
+        if unchanged is None or any(isinstance(answer, ErrorReply) for answer in read):
             again.append(name)
         elif payload is not None:
-            yield _key(database, name, payload, after)
+            yield _key(database, name, payload, expiry)
     for name in again:
-        *_, results = map(checked, server.repeat(_transaction(name)))  # EXECABORT names no cause
-        payload, after = as_list(results)
-        if payload is not None:
-            yield _key(database, name, payload, after)
+        yield from _dump_again(server, database, name, allows_changing)
+
+
+def _dump_again(
+    server: Server, database: int, name: bytes, allows_changing: bool
+) -> Iterator[Key | Line]:
+    subject = f"{quoted(name)} in database {database}"
+    for _ in range(_READS_MAX - 1):
+        read = server.repeat(_watched_read(name))
+        if errors := [answer for answer in read if isinstance(answer, ErrorReply)]:
+            raise Failure(f"cannot read {subject}: {errors[0]}")
+        _, payload, expiry, _, unchanged = read
+        if payload is None or expiry == _NO_KEY:
+            return
+        if unchanged is None and not allows_changing:
+            server.pace.sleep(server.pace.interval_s)
+            continue
+        if unchanged is None:
+            note = f"{subject} changed while it was read, and may have the expiry of a later write"
+            yield Line(f"note: {note}", {"event": "note", "text": note})
+        yield _key(database, name, payload, expiry)
+        return
+    raise Failure(
+        f"{subject} changed during each of {_READS_MAX} reads, and is too large for a transaction."
+        " Pause its writers, or use --allow-changing if it may get the expiry of a later write"
+    )
+
+
+def _watched_read(name: bytes) -> list[Request]:
+    """The empty transaction returns null if the key has changed since WATCH."""
+    return [("WATCH", name), ("DUMP", name), ("PEXPIRETIME", name), ("MULTI",), ("EXEC",)]
 
 
 def _transaction(*names: bytes) -> list[Request]:
