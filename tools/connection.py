@@ -203,9 +203,13 @@ class Connection:
 
     def info(self, section: str) -> dict[str, str]:
         """Returns a section of INFO."""
-        lines = self.call_text("INFO", section).splitlines()
-        pairs = (line.partition(":") for line in lines if ":" in line and line[0] != "#")
-        return {name: value for name, _, value in pairs}
+        return parse_info(self.call_text("INFO", section))
+
+
+def parse_info(text: str) -> dict[str, str]:
+    """Returns the fields in a reply of INFO."""
+    pairs = (line.partition(":") for line in text.splitlines() if ":" in line and line[0] != "#")
+    return {name: value for name, _, value in pairs}
 
 
 def open_socket(address: Address, timeout_s: float) -> socket.socket:

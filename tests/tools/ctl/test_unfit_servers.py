@@ -7,6 +7,7 @@ import itertools
 import os
 import re
 import socket
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,7 +21,7 @@ from tests.harness.server_process import PATIENCE_S, running
 from tests.tools.answering_server import answering_server
 from tests.tools.ctl.test_rdb_files import file_of
 from tests.tools.ctl.transfers import LIBRARY, client_of, ctl, port_of
-from tools.connection import Address, Connection, ErrorReply
+from tools.connection import Address, Answer, Connection, ErrorReply, Request, encode_request
 from tools.ctl.__main__ import main
 from tools.ctl.backup.fetching import Fetching
 from tools.ctl.output import Failure
@@ -114,6 +115,32 @@ def test_a_long_wait_for_the_server_is_explained_once(
         with pytest.raises(ErrorReply, match="CLUSTERDOWN"):
             server.call("EVAL", "return {err = 'CLUSTERDOWN no leader'}", 0)
     assert capsys.readouterr().err == "trying again for up to 60 s in all: CLUSTERDOWN no leader\n"
+
+
+@pytest.mark.parametrize("command", ["INFO", "CONFIG", "TIME"])
+def test_an_export_waits_for_a_long_script(command: str, tmp_path: Path) -> None:
+    """A script begins before each request with this command, and ends when the export waits."""
+    scripts: list[Request] = []
+    with running(tmp_path, "--busy-reply-threshold", "1") as process:
+        author, other = process.connect(), process.connect()
+
+        class Interrupted(Connection):
+            def pipeline(self, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
+                if requests and requests[0][0] == command and requests[0] not in scripts:
+                    scripts.append(requests[0])
+                    author.send(encode_request("EVAL", "while true do end", 0))
+                    wait_until(lambda: b"BUSY" in other.ask("PING"), PATIENCE_S, "BUSY")
+                return super().pipeline(requests)
+
+        def kill_script(_: float) -> None:
+            assert other.ask("SCRIPT KILL") == b"+OK"
+            assert b"killed" in author.reply()
+
+        with author, other, Interrupted(Address(port=process.port)) as connection:
+            assert other.ask("SET key exported") == b"+OK"
+            list(export(Server(connection, Pace(sleep=kill_script)), file := io.BytesIO()))
+    assert scripts
+    assert b"exported" in file.getvalue()
 
 
 def test_an_import_is_not_idle_while_redis_is_quiet(single: redis.Redis) -> None:

@@ -14,13 +14,21 @@ from meridian_resp.transfer.backups import OUTDATED_REPLICA
 from meridian_resp.transfer.psync import LinkError
 from meridian_resp.transfer.rdb import RdbError
 from storage import StorageError
-from tools.connection import Answer, Connection, ConnectionLost, ErrorReply, Request, as_list
+from tools.connection import (
+    Answer,
+    Connection,
+    ConnectionLost,
+    ErrorReply,
+    Request,
+    as_list,
+    parse_info,
+)
 from tools.ctl.output import Failure, print_remark
 from tools.ctl.progress import Pace
 
 #: RESTORE of a collection with millions of elements takes minutes.
 TIMEOUT_S: Final = 900.0
-#: How long requests are repeated while a partition has no leader.
+#: How long requests are repeated while a partition has no leader, or a long script runs.
 RETRY_S: Final = 60.0
 _PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUSY ")
 #: Keys per SCAN. Requests for all of them must fit into the socket's buffers.
@@ -41,7 +49,7 @@ class Server:
     def __init__(self, connection: Connection, pace: Pace) -> None:
         self.connection = connection
         self.pace = pace
-        self.is_cluster = connection.info("cluster").get("cluster_enabled") == "1"
+        self.is_cluster = self.info("cluster").get("cluster_enabled") == "1"
         self.database_count = 1 if self.is_cluster else int(self._option("databases"))
         self.payload_bytes_max = min(
             int(self._option("proto-max-bulk-len")),
@@ -56,12 +64,12 @@ class Server:
                     " `meridian-ctl config set cluster-redirects no` on it first. With workers,"
                     " use their shared port"
                 )
-            connection.call("CONSISTENCY", "QUORUM")
-        seconds, microseconds = map(as_bytes, as_list(connection.call("TIME")))
+            self.call("CONSISTENCY", "QUORUM")
+        seconds, microseconds = map(as_bytes, as_list(self.call("TIME")))
         self._clock_offset_s = int(seconds) + int(microseconds) / 1e6 - time.monotonic()
 
     def _option(self, name: str) -> bytes:
-        return as_bytes(as_list(self.connection.call("CONFIG", "GET", name))[-1])
+        return as_bytes(as_list(self.call("CONFIG", "GET", name))[-1])
 
     def key_bytes_max(self) -> int:
         return int(self._option("key-size-max-bytes"))
@@ -97,29 +105,33 @@ class Server:
         """Like `repeat`, for one request. Raises ErrorReply for any error."""
         return checked(self.repeat([request])[0])
 
+    def info(self, section: str) -> dict[str, str]:
+        """Like `call`, for a section of INFO."""
+        return parse_info(as_bytes(self.call("INFO", section)).decode("utf-8", "replace"))
+
     def keep_alive(self) -> None:
         """A server with the option `timeout` closes idle connections."""
         self.call("PING")
 
     def require_primary(self) -> None:
         """A writable replica would accept the keys, and lose them with its next snapshot."""
-        if "master_link_status" in self.connection.info("replication"):
+        if "master_link_status" in self.info("replication"):
             raise Failure(f"{self.connection.address} is a replica; use its primary")
 
     def require_current(self) -> None:
         """Raises Failure for a replica without a link."""
-        if self.connection.info("replication").get("master_link_status") == "down":
+        if self.info("replication").get("master_link_status") == "down":
             raise Failure(OUTDATED_REPLICA)
 
     def evicted_keys(self) -> int:
         """Returns the number of evictions. In a cluster, it counts only those of this node."""
-        return int(self.connection.info("stats")["evicted_keys"])
+        return int(self.info("stats")["evicted_keys"])
 
     def used_databases(self) -> list[int]:
         """Returns the numbers of the databases that have keys."""
         if self.is_cluster:
             return [0] if next(self.scan(0), None) else []
-        return [int(name.removeprefix("db")) for name in self.connection.info("keyspace")]
+        return [int(name.removeprefix("db")) for name in self.info("keyspace")]
 
     def find_key(self, slots: SlotSet) -> bytes | None:
         """Returns a key of any database that is in one of the slots."""

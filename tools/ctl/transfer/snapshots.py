@@ -195,7 +195,7 @@ def export(
     server.require_current()
     databases = server.used_databases()  # first, because it waits for the cluster map
     writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
-    if server.connection.info("memory").get("search_number_of_indexes", "0") != "0":
+    if server.info("memory").get("search_number_of_indexes", "0") != "0":
         note = "the export leaves out the search indexes; `meridian-ctl backup` includes them"
         yield Line(f"note: {note}", {"event": "note", "text": note})
     for database in databases:
