@@ -59,13 +59,13 @@ class DataHandler(Protocol):
 
 
 class DataPort(Protocol):
-    """The data of this node. Only `may_have_keys` and `verify_former_copies` read the disk."""
+    """The data of this node. Only `has_keys` and `verify_former_copies` read the disk."""
 
     def key_count(self) -> int:
         """Returns the number of keys in all copies on this node."""
 
-    def may_have_keys(self) -> bool:
-        """Returns False only if this node is certain to be empty; `key_count` may be too low."""
+    def has_keys(self) -> bool:
+        """Also finds keys that `key_count` misses. Raises StorageError if a copy is unreadable."""
 
     def copies(self) -> list[SlotSet]:
         """Returns the slots of each copy on this node; nothing if all copies are empty.

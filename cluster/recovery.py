@@ -63,6 +63,7 @@ from cluster.requests import (
     new_request_id,
 )
 from cluster.transport.messages import NodeStateReply, NodeStateRequest
+from storage.errors import StorageError
 
 _RESEND_S = 0.5
 _SEARCH_S = 5.0
@@ -138,8 +139,15 @@ class Recovery:
     def reset(self, request_id: int) -> None:
         """Declares this node lost if it has no keys. It leaves even if no leader answers."""
         state = self._state
-        if state.data.may_have_keys():
-            state.outbox.refuse(request_id, RESET_WITH_KEYS)
+        try:
+            refusal = RESET_WITH_KEYS if state.data.has_keys() else ""
+        except StorageError as failure:
+            refusal = (
+                f"ERR this node cannot read its copies, so they may still have keys: {failure}."
+                " Try CLUSTER RESET again after the repair; see docs/recovery.md"
+            )
+        if refusal:
+            state.outbox.refuse(request_id, refusal)
             return
         state.resets.append(request_id)
         if state.map is None or len(state.map.members) == 1:

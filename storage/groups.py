@@ -73,7 +73,14 @@ class Groups:
         return self._store.group_logs.reshaped_offset
 
     def may_have_keys(self, log: GroupLog) -> bool:
-        """Returns False only if a group is certain to be empty; its count may be too low.
+        """Like `has_keys`, but returns True for a group that cannot be read."""
+        try:
+            return self.has_keys(log)
+        except StorageError:
+            return True
+
+    def has_keys(self, log: GroupLog) -> bool:
+        """Returns False only if a group is empty; its count may be too low. Raises StorageError.
 
         At a count of 0, it reads the group's tombstones, and seeks past the records of flushed
         databases once per slot.
@@ -81,10 +88,7 @@ class Groups:
         if log.expects_keys:
             return True
         keyspace = log.counts.keyspace.to_bytes(4, "big")
-        try:
-            return any(self._has_key(keyspace, first, last) for first, last in log.slots)
-        except StorageError:
-            return True
+        return any(self._has_key(keyspace, first, last) for first, last in log.slots)
 
     def _has_key(self, keyspace: bytes, slot: int, last_slot: int) -> bool:
         end = slot_range(last_slot)[1]

@@ -45,9 +45,9 @@ class SlotData:
     def key_count(self) -> int:
         return count_stored_keys(self._engine, self._keyspace)
 
-    def may_have_keys(self) -> bool:
+    def has_keys(self) -> bool:
         groups = self._engine.groups
-        return self.key_count() > 0 or any(map(groups.may_have_keys, groups.logs.values()))
+        return self.key_count() > 0 or any(map(groups.has_keys, groups.logs.values()))
 
     def copies(self) -> list[SlotSet]:
         logs = self._engine.groups.logs.values()

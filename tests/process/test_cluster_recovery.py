@@ -457,6 +457,25 @@ def test_a_member_whose_counts_are_wrongly_0_is_not_reset(tmp_path: Path) -> Non
         assert node.ask("FLUSHALL") == node.ask("CLUSTER RESET") == b"+OK"
 
 
+def test_a_node_that_cannot_read_its_copies_says_why_it_is_not_reset(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):
+        assert ctl(node, "form") == 0
+        wait_until(lambda: node.ask("SET gone 1") == b"+OK", 60, "it takes writes")
+        assert node.ask("DEL gone", "SAVE") == b"+OK"
+        node.stop()
+        (table,) = node.directory.glob("*.sst")
+        intact = table.read_bytes()
+        table.write_bytes(bytes(len(intact)))
+        node.start()
+        refusal = node.ask("CLUSTER RESET").decode()
+        assert table.name in refusal
+        assert "docs/recovery.md" in refusal
+        node.stop()
+        table.write_bytes(intact)
+        node.start()
+        assert node.ask("CLUSTER RESET") == b"+OK"
+
+
 @pytest.mark.extended
 def test_keys_that_a_member_got_as_a_single_server_are_not_hidden(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):

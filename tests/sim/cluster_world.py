@@ -60,7 +60,7 @@ class SimulatedData:
     def key_count(self) -> int:
         return sum(self.keys.values())
 
-    def may_have_keys(self) -> bool:
+    def has_keys(self) -> bool:
         return self.key_count() > 0
 
     def copies(self) -> list[SlotSet]:
