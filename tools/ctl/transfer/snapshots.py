@@ -277,7 +277,7 @@ def _dump_watched(
         _, payload, expiry, _, unchanged = read = list(islice(answers, len(_watched_read(name))))
         if unchanged is None or any(isinstance(answer, ErrorReply) for answer in read):
             again.append(name)
-        elif payload is not None:
+        elif payload is not None and expiry != _NO_KEY:
             yield _key(database, name, payload, expiry)
     for name in again:
         yield from _dump_again(server, database, name, allows_changing)
