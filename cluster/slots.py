@@ -5,6 +5,7 @@ A set is stored as sorted ranges that neither overlap nor touch, so equal sets h
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable, Iterator
 from typing import Annotated
 
@@ -62,6 +63,7 @@ class SlotSet(Value, frozen=True):
         return SlotSet(((first, last),))
 
     @staticmethod
+    @functools.lru_cache(maxsize=256)  # settings of the map are parsed for each partition
     def parse(text: str) -> SlotSet:
         """Parses the output of `str`, such as `0-99 200`. Raises `ValueError` for other text."""
         spans = []

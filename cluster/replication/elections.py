@@ -53,7 +53,10 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     if not group.has_copy or group.number in state.installing or state.is_resigning:
         return False
     if group.target.is_frozen or group.is_void:
-        return group.is_source and not group.target.is_frozen
+        # The restore of a failover's source changes the configuration that `is_source` looks for.
+        is_last = state.name in group.target.restored and group.replicas == (state.name,)
+        is_source = group.is_source or (is_last and group.target.needs_all_votes)
+        return is_source and not group.target.is_frozen
     if group.end > (log.last_term, log.last):
         return False
     # A removed voter may be the only node that has the entry which removes it. If the others were
@@ -210,11 +213,12 @@ def take_missed_change(state: NodeState, group: Group) -> None:
 def take_restores(state: NodeState, restored: set[str]) -> None:
     """Acts on a new map in which older copies of these nodes were accepted.
 
+    Learners count too: an unreported move may have made them voters, and ended this leader's term.
     This node can be among them: if no member answers, it starts with the map of its older copy.
     """
     is_own = state.name in restored
     for group in state.groups.values():
-        if group.has_copy and (is_own or not restored.isdisjoint(group.replicas)):
+        if group.has_copy and (is_own or not restored.isdisjoint(group.members)):
             take_missed_change(state, group)
         if is_own:
             group.is_recovering = True

@@ -187,7 +187,9 @@ class Replicator:
         earlier = state.layout
         state.now, state.layout, self._adopted = now, layout, adopted
         for number, group in state.groups.items():
-            if number in before and before[number] is layout.partitions.get(number):
+            old = before.get(number)
+            # The target of a partition without voters also depends on its parent.
+            if old is not None and old.voters and old is layout.partitions.get(number):
                 continue
             target = layout.target(number)
             if target != group.target:

@@ -47,6 +47,22 @@ def test_a_second_recovery_counts_only_the_replicas_that_have_caught_up(is_lost:
     assert maps.newest.partitions[2].configuration == 3
 
 
+def test_the_loss_of_another_node_changes_no_partition_that_has_lost_its_majority() -> None:
+    maps = restored_a()
+    assert maps.apply(AcceptOldCopy("B"))
+    before = maps.newest.partitions[1]
+    assert "1 of 3 partitions continue" in describe_loss(maps.newest, "D")[0]
+    assert maps.apply(AcceptLoss(("D",), maps.newest.epoch))
+    assert maps.newest.partitions[1] == before
+
+
+def test_a_restored_learner_has_to_catch_up_too() -> None:
+    maps = restored_a()
+    maps.move(3, "ABC")
+    assert maps.apply(AcceptOldCopy("A"))
+    assert maps.newest.catching_up("A") == SlotSet.span(4, 15)
+
+
 def test_the_description_of_a_loss_counts_only_intact_voters() -> None:
     maps = restored_a()
     assert "2 of 3 partitions continue from a minority" in describe_loss(maps.newest, "B")[0]

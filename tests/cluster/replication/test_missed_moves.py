@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.encoding import NUMBER_MAX
-from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, VoterReport
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, CancelMove, VoterReport
 from cluster.replication.messages import (
     LaterTerm,
     Match,
@@ -49,7 +49,7 @@ class MissedMove(Script):
 
     def lose(self, names: str) -> None:
         for name in names:
-            self.stop(name)
+            self.kill(name, "")
         self.names = "".join(name for name in self.names if name not in names)
         self.checkers = Checkers(self.disks, self.stores, is_committed_kept=False)
         self.checkers.ignored = names
@@ -239,7 +239,10 @@ def test_a_voter_with_an_old_map_gets_no_entry_of_a_skipped_term() -> None:
     script.heal_with(b"old")
 
 
-def test_restored_new_voters_elect_no_shorter_log_than_a_voter_in_the_map() -> None:
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_restored_new_voters_elect_no_shorter_log_than_a_voter_in_the_map(
+    is_cancelled: bool,
+) -> None:
     """The move is in all logs of A, B and C, but not in the map. Only C has the last write."""
     script = MissedMove("ABCDE")
     script.behind = ""
@@ -253,6 +256,8 @@ def test_restored_new_voters_elect_no_shorter_log_than_a_voter_in_the_map() -> N
     script.isolate("A")
     script.isolate("B")
     assert script.is_answered(script.send("C", "SET", b"k", b"new"))
+    if is_cancelled:
+        assert script.maps.apply(CancelMove(1))
     script.restore(backups)
     script.stalled.clear()
     script.isolate("C")
@@ -261,7 +266,8 @@ def test_restored_new_voters_elect_no_shorter_log_than_a_voter_in_the_map() -> N
     script.heal_with(b"new")
 
 
-def test_a_restored_voter_that_gets_its_map_late_marks_its_votes() -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_restored_voter_that_gets_its_map_late_marks_its_votes(restarts: bool) -> None:
     """A starts while no member answers. It has forgotten the write that only C still has."""
     script = MissedMove("ABC")
     script.behind = ""
@@ -273,6 +279,9 @@ def test_a_restored_voter_that_gets_its_map_late_marks_its_votes() -> None:
     script.restore(backups, has_map=False)
     script.run_ticks(seconds=0.1)
     assert script.disks["A"].epoch == script.maps.newest.epoch
+    if restarts:
+        script.stop("A")
+        script.start("A")
     script.stalled.clear()
     assert not script.run_ticks(until=lambda: bool(script.leader()))
     assert script.maps.newest.catching_up("A")

@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata import restores
+from cluster.metadata.commands import AcceptOldCopy
 from tests.cluster.replication.test_missed_moves import MissedMove
 from tests.harness.effort import effort
+from tests.sim.replication.datacenters import reports_of
 from tests.sim.replication.simulation import run_seed
 
 
@@ -52,12 +54,31 @@ def test_a_restored_node_need_not_catch_up_on_a_partition_that_has_left_it() -> 
     assert script.run_ticks(until=lambda: not script.maps.newest.catching_up("A"))
 
 
-@pytest.mark.parametrize("change", ["move", "split"])
-def test_a_remote_copy_with_the_longest_log_continues_the_partition(change: str) -> None:
+def test_slots_without_a_copy_are_not_reported() -> None:
+    """D is restored to a time before it became a voter, and gets no snapshot."""
+    script = MissedMove("ABCD")
+    script.behind = ""
+    backups = script.make_backups("D")
+    script.move_to("ABD")
+    script.isolate("D")
+    script.restore(backups)
+    script.run_ticks()
+    assert script.maps.newest.catching_up("D") == script.maps.newest.partitions[1].slots
+
+
+@pytest.mark.parametrize(("change", "restores"), [("move", 1), ("split", 1), ("split", 2)])
+def test_a_remote_copy_with_the_longest_log_continues_the_partition(
+    change: str, restores: int
+) -> None:
     """Only F has the change, which the map does not show yet."""
     script = MissedMove("ABCD", ["ABCF"], remote="F")
     script.behind = ""
     assert script.is_healed()
+    if restores == 2:
+        script.move_to("ABD")
+        script.move_to("ABC")
+        script.restore(script.make_backups("ABCD"))
+        script.run_ticks()
     backups = script.make_backups("ABCD")
     assert script.is_healed()
     script.maps.is_deaf = True
@@ -67,12 +88,76 @@ def test_a_remote_copy_with_the_longest_log_continues_the_partition(change: str)
         script.maps.split(1)
     script.maps.do_duties({})
     script.run_ticks()
-    assert script.is_answered(script.send(script.leader(), "SET", b"k", b"new", slot=4))
+    for number in script.maps.newest.partitions:
+        script.write(b"new", group=number)
     script.run_ticks(seconds=0.5)
+    script.trim("F", "")
     script.restore(backups)
     script.maps.is_deaf = False
     assert script.is_healed(), script.find_difference()
-    assert script.read(4, b"k") == b"new"
+    for number in script.maps.newest.partitions:
+        assert script.values(number) == 3 * [{b"k": b"new"}]
+
+
+def test_a_restored_voter_does_not_catch_up_from_a_leader_that_takes_it_for_a_learner() -> None:
+    """B is paused during a move that the map lacks. Only D and E get the last write."""
+    script = MissedMove("ABCDE")
+    script.behind = ""
+    backups = script.make_backups("D")
+    script.maps.move(1, "BAC")
+    script.maps.do_duties({})
+    script.elect("B")
+    script.isolate("B")
+    script.maps.withholds_moves = True
+    script.maps.move(1, "EDA")
+    script.maps.do_duties({})
+    assert script.run_ticks("ACDE", until=lambda: script.leads("E") and script.group("E").is_settled)
+    script.run_ticks("ACDE", seconds=0.05)
+    script.isolate("A")
+    script.isolate("C")
+    assert script.is_answered(script.send("E", "SET", b"k", b"new"), "DE")
+    script.isolate("E")
+    script.restore(backups)
+    del script.stalled["DB"], script.stalled["BD"]
+    core = script.processes["B"].core
+    core.excuse_pause(script.clock("B") - core.state.now)
+    script.run_ticks("BD", seconds=0.3)
+    script.stalled.clear()
+    for name in "BCE":
+        script.isolate(name)
+    assert not script.run_ticks(until=lambda: script.leads("A") or script.leads("D"))
+    script.maps.withholds_moves = False
+    script.heal_with(b"new")
+
+
+def test_the_source_of_a_failover_may_be_accepted_before_it_leads() -> None:
+    script = MissedMove("ABC", ["ABCF"], remote="F")
+    script.behind = ""
+    assert script.is_healed()
+    script.lose("ABC")
+    script.run_ticks(seconds=0.5)
+    assert script.maps.do_duties(reports_of(script.processes))
+    assert script.maps.apply(AcceptOldCopy("F"))
+    script.heal_with(b"old")
+
+
+@pytest.mark.parametrize("was_restored", [False, True])
+def test_only_a_restore_makes_recovering_voters_wait_for_a_former_one(was_restored: bool) -> None:
+    script = MissedMove("ABCD")
+    script.behind = ""
+    if was_restored:
+        script.restore(script.make_backups("B"))
+        assert script.is_healed()
+    script.stop("A")
+    script.maps.withholds_moves = True
+    script.maps.move(1, "BCD")
+    script.maps.do_duties({})
+    script.run_ticks()
+    script.cut_power("BCD")
+    script.maps.withholds_moves = False
+    assert script.run_ticks(until=lambda: bool(script.leader())) != was_restored
+    script.lose("A")
+    script.heal_with(b"old")
 
 
 @pytest.mark.slow
