@@ -99,6 +99,16 @@ def test_maps_of_version_14_stay_as_earlier_builds_compute_them() -> None:
     maps = restored_a(14)
     assert maps.apply(AcceptOldCopy("B"))
     assert maps.newest.settings == {} and without_majority(maps) == []
+    assert maps.apply(AcceptLoss(("C",), maps.newest.epoch))
+    assert maps.newest.partitions[1].configuration == 2
+    assert maps.apply(AcceptOldCopy("A"))
+    assert maps.newest.partitions[1].configuration == 3
+
+
+def test_version_14_counts_the_accepted_nodes_that_have_not_started() -> None:
+    maps = restored_a(14)
+    assert maps.apply(AcceptOldCopy("B")) and maps.apply(AcceptOldCopy("C"))
+    assert without_majority(maps) == [1, 2]
 
 
 def test_a_map_with_malformed_slots_is_refused() -> None:

@@ -54,6 +54,17 @@ def test_a_restored_node_need_not_catch_up_on_a_partition_that_has_left_it() -> 
     assert script.run_ticks(until=lambda: not script.maps.newest.catching_up("A"))
 
 
+def test_a_report_is_repeated_only_after_a_pause() -> None:
+    script = MissedMove("ABC")
+    script.behind = "A"
+    script.restore(script.make_backups("A"))
+    assert script.is_healed()
+    core = script.processes["A"].core
+    for _ in range(2):
+        assert core.take_caught_up() and not core.take_caught_up()
+        script.run_ticks()
+
+
 def test_slots_without_a_copy_are_not_reported() -> None:
     """D is restored to a time before it became a voter, and gets no snapshot."""
     script = MissedMove("ABCD")
@@ -111,8 +122,8 @@ def test_a_restored_voter_does_not_catch_up_from_a_leader_that_takes_it_for_a_le
     script.maps.withholds_moves = True
     script.maps.move(1, "EDA")
     script.maps.do_duties({})
-    assert script.run_ticks("ACDE", until=lambda: script.leads("E") and script.group("E").is_settled)
-    script.run_ticks("ACDE", seconds=0.05)
+    script.run_ticks("ACDE")
+    assert script.group("E").is_settled
     script.isolate("A")
     script.isolate("C")
     assert script.is_answered(script.send("E", "SET", b"k", b"new"), "DE")
