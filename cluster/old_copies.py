@@ -39,7 +39,7 @@ _OLD_COPY = (
     "the writes since then are missing here. Decide on another node: `meridian-ctl recover "
     "--accept-old-copy {node}` continues with this copy, without the later writes; `meridian-ctl "
     "recover --accept-loss {node}` removes the node, which may then join again with an empty "
-    "data directory. If other nodes were restored too, name all of them in one command"
+    "data directory. If other nodes were restored too, name all restored nodes in one command"
 )
 _NONCE_BYTES = 8
 #: Timeouts count timer steps of this length, so they do not expire while the process is paused.
