@@ -52,9 +52,18 @@ def send_probes(state: NodeState, link: Link) -> None:
         link.probed_at[number] = now
         count = options.probe_terms_max
         terms, writes, history = log.terms(count), log.first_writes(count), log.history(count)
-        set_backs = state.set_backs_of(link.peer)
-        known = group.newest_configuration, set_backs, group.target.configuration
-        probe = Probe(number, group.term, terms, log.last, state.tick, writes, history, *known)
+        probe = Probe(
+            number,
+            group.term,
+            terms,
+            log.last,
+            state.tick,
+            writes,
+            history,
+            configuration=group.newest_configuration,
+            set_backs=state.set_backs_of(link.peer),
+            reported=group.target.configuration,
+        )
         link.messages.append(probe)
 
 

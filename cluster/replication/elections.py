@@ -54,8 +54,8 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
         return False
     if group.target.is_frozen or group.is_void:
         # The restore of a failover's source changes the configuration that `is_source` looks for.
-        is_last = state.name in group.target.restored and group.replicas == (state.name,)
-        is_source = group.is_source or (is_last and group.target.needs_all_votes)
+        is_restored_alone = state.name in group.target.restored and group.replicas == (state.name,)
+        is_source = group.is_source or (is_restored_alone and group.target.has_lost_majority)
         return is_source and not group.target.is_frozen
     if group.end > (log.last_term, log.last):
         return False
@@ -64,7 +64,7 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     is_needed = group.configuration_index > log.applied or group.quorum.has_lost_majority
     if group.has_restored_voter:
         # All members must vote after the loss of a majority, so any of them can block the others.
-        members = group.members if group.target.needs_all_votes else ()
+        members = group.members if group.target.has_lost_majority else ()
         is_needed |= state.name in group.target.reported + members
     return is_needed or state.name in group.replicas
 
@@ -121,14 +121,20 @@ def _ask(
     is_hand_over: bool = False,
 ) -> None:
     log = group.log
-    former = group.target.reported if group.has_restored_voter else ()
-    for name in dict.fromkeys(group.members + former):
+    reported = group.target.reported if group.has_restored_voter else ()
+    for name in dict.fromkeys(group.members + reported):
         link = state.links.get(name)
         if link is None:
             continue
-        known = group.newest_configuration, state.set_backs_of(name)
         request = VoteRequest(
-            group.number, term, log.last, log.last_term, is_pre_vote, is_hand_over, *known
+            group.number,
+            term,
+            log.last,
+            log.last_term,
+            is_pre_vote,
+            is_hand_over,
+            configuration=group.newest_configuration,
+            set_backs=state.set_backs_of(name),
         )
         if is_pre_vote:
             link.messages.append(request)
@@ -214,7 +220,7 @@ def take_restores(state: NodeState, restored: set[str]) -> None:
     """Acts on a new map in which older copies of these nodes were accepted.
 
     Learners count too: an unreported move may have made them voters, and ended this leader's term.
-    This node can be among them: if no member answers, it starts with the map of its older copy.
+    `restored` can include this node: if no member answers, it starts with its older copy's map.
     """
     is_own = state.name in restored
     for group in state.groups.values():

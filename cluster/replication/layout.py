@@ -33,8 +33,8 @@ class Target:
     """A switchover was taken back, and a leader with an older map might still carry it out."""
     restored: frozenset[str] = frozenset()
     """The members that were once restored from older copies."""
-    needs_all_votes: bool = False
-    """Most reported voters are removed; for a new group from a split, those of its parent."""
+    has_lost_majority: bool = False
+    """No majority of the reported voters remains. A new group from a split uses its parent's."""
 
 
 def digest_restores(cluster_map: ClusterMap) -> int:
@@ -137,7 +137,7 @@ class Layout:
             is_frozen=number in self.orphans,
             is_unconfirmed=bool(self._unconfirmed & partition.slots),
             restored=self._restored,
-            needs_all_votes=Quorum.of(known, self.removed).has_lost_majority,
+            has_lost_majority=Quorum.of(known, self.removed).has_lost_majority,
         )
 
     def wanted_slots(self, number: int, slots: SlotSet) -> SlotSet:
