@@ -124,6 +124,8 @@ def describe_loss(
             f"{len(at_risk)} of {total} partitions continue from a minority of their copies. "
             "Writes that had not reached these copies are lost."
         )
+    if any(find_catching_up(current, current.partitions[n]).difference(nodes) for n in at_risk):
+        lines.append("Restored copies that have not caught up count as missing.")
     lines = lines or ["Every partition has enough copies on other nodes, so no key is lost."]
     lines += _describe_fewer_voters(current, nodes, numbers)
     left = sum(

@@ -66,6 +66,7 @@ def test_a_restored_learner_has_to_catch_up_too() -> None:
 def test_the_description_of_a_loss_counts_only_intact_voters() -> None:
     maps = restored_a()
     assert "2 of 3 partitions continue from a minority" in describe_loss(maps.newest, "B")[0]
+    assert describe_loss(maps.newest, "B")[1].startswith("Restored copies that have not caught up")
     assert nodes_to_ask(maps.newest, "B") == list("ACD")
     assert maps.apply(ReportCaughtUp("A", 1, ALL_SLOTS))
     assert "no key is lost" in describe_loss(maps.newest, "B")[0]
