@@ -65,7 +65,7 @@ class DataPort(Protocol):
         """Returns the number of keys in all copies on this node."""
 
     def has_keys(self) -> bool:
-        """Also finds keys that `key_count` misses. Raises StorageError if a copy is unreadable."""
+        """Whether a copy may have a key, even an uncounted one. Raises StorageError."""
 
     def copies(self) -> list[SlotSet]:
         """Returns the slots of each copy on this node; nothing if all copies are empty.

@@ -1,8 +1,8 @@
 """Applies the commands about members that run on older copies of their data directories.
 
 Such a member has lost entries that it acknowledged. It counts as intact in a partition only when
-it has reported that its replica has caught up. So the order in which an operator accepts, starts
-and removes nodes does not hide that a partition has lost its majority.
+it has reported that its replica has caught up. So an operator may accept and start older copies in
+any order. They should be accepted before a loss (docs/cluster.md).
 """
 
 from __future__ import annotations
@@ -60,12 +60,12 @@ def find_catching_up(current: ClusterMap, partition: MapPartition) -> set[NodeId
 
 
 def find_intact(current: ClusterMap, partition: MapPartition) -> set[NodeId]:
-    """Returns the other voters that are members."""
+    """Returns the voters that are members, and that the map does not list as catching up."""
     return set(current.voters_of(partition)) - find_catching_up(current, partition)
 
 
 def with_lost_majorities(current: ClusterMap, partitions: Iterable[MapPartition]) -> ClusterMap:
-    """Makes those partitions continue from their longest log that have too few intact voters.
+    """Marks the partitions with too few intact voters, which then continue from the longest log.
 
     If fewer than half of its voters are intact, a partition may have lost its last moves and
     splits. It gets a newer configuration that has lost its majority.
@@ -74,6 +74,7 @@ def with_lost_majorities(current: ClusterMap, partitions: Iterable[MapPartition]
     parents = {child.parent for child in current.partitions.values() if child.voters}
     for partition in partitions:
         voters = current.voters_of(partition)
+        # Below version 15, only `is_set_back` marks a restored voter.
         intact = [n for n in find_intact(current, partition) if not current.members[n].is_set_back]
         # The first voters of a partition may have yet to create it, which needs configuration 0.
         is_first = not partition.configuration and partition.nodes() == set(voters)

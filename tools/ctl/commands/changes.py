@@ -384,11 +384,10 @@ def _warn_of_other_copies(nodes: Sequence[Node], named: Sequence[str]) -> Iterat
     """Before protocol version 15, a member counts as intact again as soon as it has started."""
     yield Line(
         "A partition in which most voters are older copies is served when all its nodes run, in"
-        " all datacenters. Accept all older copies before you start any of them. That is required"
-        " if the metadata log has no majority, or if `CLUSTER INFO` shows a"
-        " meridian_protocol_version below 15: partitions can otherwise stay unserved, or lose"
-        ' writes that intact nodes still have. See "Older copies of a data directory" in'
-        " docs/cluster.md.",
+        " all datacenters. If the metadata log has no majority, or `CLUSTER INFO` shows a"
+        " meridian_protocol_version below 15, accept all older copies before you start any of"
+        " them. Otherwise partitions can stay unserved, or lose writes that intact nodes still"
+        ' have. See "Older copies of a data directory" in docs/cluster.md.',
         {},
     )
     for node in nodes:

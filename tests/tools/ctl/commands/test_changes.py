@@ -204,7 +204,7 @@ def test_down_members_that_may_be_older_copies_too_are_shown_before_the_question
     words = [node_id(number).replace("-", "").upper() for number in named]
     code, lines, _ = ran(told, capsys, "recover", "--accept-old-copy", *words)
     assert (code, told.asked) == (1, [])
-    assert any("Accept all older copies" in line for line in lines)
+    assert any("accept all older copies" in line for line in lines)
     shown = [number for number in range(5) if node_id(number) in lines[-1]]
     assert shown == ([] if 2 in named else [2])
 
