@@ -228,7 +228,9 @@ async def test_writes_are_saved_if_the_leader_has_forgotten_their_terms(
 async def test_an_earlier_build_that_has_trimmed_its_log_is_trusted_only_without_a_restart(
     has_restarted: bool, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cluster.replication.catch_up.Probe", lambda *fields: Probe(*fields[:5]))
+    monkeypatch.setattr(
+        "cluster.replication.catch_up.Probe", lambda *fields, **_: Probe(*fields[:5])
+    )
     async with joined(4, replication_backlog_mb=0) as servers:
         maps = await started(servers)
         servers.kill(3)
