@@ -110,6 +110,7 @@ simulate: $(STAMP) ## simulate clusters under faults, SEEDS=100 histories
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --datacenters
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --missed-moves
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --restores-in-turn
+	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --cancelled-moves
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS) --mixed
 	$(BIN)/python -m tests.sim.search_simulation --count $(SEEDS)

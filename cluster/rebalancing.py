@@ -202,10 +202,13 @@ class Rebalancing:
         """Finds a decommissioned member without replicas, and without a vote in the metadata log.
 
         A live member must confirm both in its report: after a cancelled move, it may be a voter of
-        a partition although the map does not show this yet.
+        a partition although the map does not show this yet. Below protocol version 16, the map
+        does not list such moves, so a dead member is removed all the same.
         """
         for node, member in current.members.items():
             if member.state is not MemberState.LEAVING or current.partitions_with(node):
+                continue
+            if node in current.cancelled_moves:
                 continue
             is_recent = self._reporting.epoch == current.epoch
             report = self._reporting.reports.get(node) if is_recent else None

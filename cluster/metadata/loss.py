@@ -267,6 +267,7 @@ def _without_lost(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
             left = left.with_slots_in(MAY_EMPTY, left.slots_in(MAY_EMPTY) | command.slots)
         return left
     left = replace(left, partitions={n: p for n, p in left.partitions.items() if n not in lost})
+    left = with_known_voters(left, list(lost.values()))
     affected = [p for p in left.partitions.values() if p.nodes() & nodes]
     left = with_partitions(left, *(_without(left, partition, nodes) for partition in affected))
     # Cancel their moves: without the lost nodes, a move could reduce the number of replicas.

@@ -26,6 +26,7 @@ from cluster.metadata.partition_changes import with_partitions, with_target
 from cluster.metadata.rejection import known_member, require, taking_member
 from cluster.metadata.start_history import with_ended_start, without_starts
 from cluster.metadata.values import (
+    CANCELLED_PREFIX,
     CATCHING_UP_PREFIX,
     COUNTER_MAX,
     ClusterMap,
@@ -56,7 +57,8 @@ def without_members(current: ClusterMap, nodes: Collection[NodeId]) -> ClusterMa
     }
     require(bool(members), "no member would be left")
     for node in nodes:
-        current = current.with_slots_in(CATCHING_UP_PREFIX + node, SlotSet())
+        for prefix in (CANCELLED_PREFIX, CATCHING_UP_PREFIX):
+            current = current.with_slots_in(prefix + node, SlotSet())
     return replace(
         without_starts(current, nodes),
         members=members,
@@ -104,6 +106,11 @@ def remove_member(current: ClusterMap, command: RemoveMember) -> ClusterMap:
         not held,
         f"{command.node} still has replicas of {len(held)} partitions; meridian-ctl decommission "
         "moves them",
+    )
+    require(
+        command.node not in current.cancelled_moves,
+        f"{command.node} may still have replicas, because a move to it was cancelled; try again "
+        "when all partitions are served",
     )
     return without_members(current, [command.node])
 

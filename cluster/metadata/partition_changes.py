@@ -5,10 +5,14 @@ to another node, the map splits them off and moves the new partition.
 
 A split and a move of the same partition exclude each other. So until a new child partition reports
 its own voters, its data is always on the voters of its parent.
+
+A group may finish a move although the map has cancelled it. So the map remembers the nodes of a
+cancelled move until the group has reported its voters again.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -24,6 +28,7 @@ from cluster.metadata.rejection import (
 )
 from cluster.metadata.spreading import spread_partitions, would_lead
 from cluster.metadata.values import (
+    CANCELLED_PREFIX,
     TAKEN_BACK_PREFIX,
     ClusterMap,
     MapMember,
@@ -42,6 +47,8 @@ from cluster.slots import SLOT_COUNT, SlotSet
 #: The first protocol version in which the map checks that wanted owners and switchovers keep the
 #: voters of each partition, and in which a plan may leave a node under its former datacenter.
 CHECKING_PROTOCOL = 12
+#: The first one in which the map remembers cancelled moves.
+_CANCELLING_PROTOCOL = 16
 _SLOTS_PER_PARTITION = SLOT_COUNT // PARTITIONS_MIN
 
 
@@ -54,7 +61,26 @@ def with_partitions(current: ClusterMap, *changed: MapPartition) -> ClusterMap:
         if partitions.get(partition.number) != partition:
             partitions[partition.number] = replace(partition, epoch=current.epoch + 1)
     next_partition = max([current.next_partition, *(p.number + 1 for p in changed)])
+    current = _with_cancelled_moves(current, changed)
     return replace(current, partitions=partitions, next_partition=next_partition)
+
+
+def _with_cancelled_moves(current: ClusterMap, changed: Sequence[MapPartition]) -> ClusterMap:
+    """Notes the members that were about to become voters, and that the new placements lack."""
+    if current.protocol < _CANCELLING_PROTOCOL:
+        return current
+    home, dropped = current.home_datacenter, defaultdict(list)
+    for new in changed:
+        old = current.partitions.get(new.number, new)
+        # A failover compares all copies of a partition without voters.
+        if old.placements != new.placements and (voters := current.voters_of(old)):
+            kept = voters + voters_wanted(new.placements, home)
+            for node in voters_wanted(old.placements, home):
+                if node not in kept and node in current.members:
+                    dropped[CANCELLED_PREFIX + node].append(old.slots)
+    for setting, slots in dropped.items():
+        current = current.with_slots_in(setting, current.slots_in(setting) | SlotSet.union(slots))
+    return current
 
 
 def with_empty_partitions(
@@ -169,10 +195,11 @@ def report_voters(current: ClusterMap, command: commands.ReportVoters) -> Cluste
 
 
 def with_known_voters(current: ClusterMap, partitions: Sequence[MapPartition]) -> ClusterMap:
-    """Notes that a switchover which was taken back can no longer change these partitions."""
-    for name, slots in current.taken_back.items():
-        left = slots - SlotSet.union(partition.slots for partition in partitions)
-        current = current.with_slots_in(TAKEN_BACK_PREFIX + name, left)
+    """Notes that no cancelled move or switchover can change these partitions any more."""
+    known = SlotSet.union(partition.slots for partition in partitions)
+    for prefix in (TAKEN_BACK_PREFIX, CANCELLED_PREFIX):
+        for name, slots in current.slots_by_suffix(prefix).items():
+            current = current.with_slots_in(prefix + name, slots - known)
     return current
 
 

@@ -2,7 +2,7 @@
 
 Such a member has lost entries that it acknowledged. It counts as intact in a partition only when
 it has reported that its replica has caught up. So an operator may accept and start older copies in
-any order. They should be accepted before a loss (docs/cluster.md).
+any order.
 """
 
 from __future__ import annotations
@@ -72,6 +72,7 @@ def with_lost_majorities(current: ClusterMap, partitions: Iterable[MapPartition]
     """
     changed, removed = [], dict.fromkeys(current.removed)
     parents = {child.parent for child in current.partitions.values() if child.voters}
+    cancelled = SlotSet.union(current.cancelled_moves.values())
     for partition in partitions:
         voters = current.voters_of(partition)
         # Below version 15, only `is_set_back` marks a restored voter.
@@ -80,6 +81,8 @@ def with_lost_majorities(current: ClusterMap, partitions: Iterable[MapPartition]
         is_first = not partition.configuration and partition.nodes() == set(voters)
         if current.protocol >= _OLD_PARENTS_PROTOCOL and partition.number in parents:
             is_first = False  # or its leader would repeat the split with old records
+        if cancelled & partition.slots:
+            is_first = False  # it may have moved
         if 2 * len(intact) < len(partition.voters) and not is_first:
             gone, number = placeholders(len(voters)), partition.configuration + 1
             removed |= dict.fromkeys(gone)

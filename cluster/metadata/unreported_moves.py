@@ -24,7 +24,7 @@ _CONFIGURATIONS_PER_MOVE = 2
 def nodes_to_ask(current: ClusterMap, lost: Collection[NodeId]) -> list[NodeId]:
     """Returns the members whose reports `find_unreported_moves` needs.
 
-    Any of them may be a new voter, because the map forgets a move that is cancelled too late.
+    Any of them may be a new voter: below protocol version 16, the map forgets cancelled moves.
     """
     if not _losing_majority(current, lost):
         return []

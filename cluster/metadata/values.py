@@ -48,9 +48,12 @@ TAKEN_BACK_PREFIX = "taken back "
 STARTS_PREFIX = "starts "
 #: With the id of a restored member: the slots whose replicas on it have not caught up yet.
 CATCHING_UP_PREFIX = "catching up "
+#: With the id of a member: the slots whose move to it was cancelled, until their groups have
+#: reported their voters again.
+CANCELLED_PREFIX = "cancelled move "
 #: The slots that the running failover may empty.
 MAY_EMPTY = "may empty"
-#: The first protocol version with these two settings.
+#: The first protocol version with `MAY_EMPTY` and `TAKEN_BACK_PREFIX`.
 FENCING_PROTOCOL = 6
 #: A failover raises a partition's `configuration` to the next multiple of this.
 ERA = 1 << 32
@@ -336,11 +339,12 @@ class ClusterMap(Value, frozen=True):
     @property
     def taken_back(self) -> dict[str, SlotSet]:
         """By datacenter: the slots that may have voters there which the map does not show."""
-        return {
-            name.removeprefix(TAKEN_BACK_PREFIX): SlotSet.parse(slots)
-            for name, slots in self.settings.items()
-            if name.startswith(TAKEN_BACK_PREFIX)
-        }
+        return self.slots_by_suffix(TAKEN_BACK_PREFIX)
+
+    @property
+    def cancelled_moves(self) -> dict[str, SlotSet]:
+        """By member: the slots in which it may be a voter, although the map does not show that."""
+        return self.slots_by_suffix(CANCELLED_PREFIX)
 
     def catching_up(self, node: str) -> SlotSet:
         """Returns the slots whose replicas on a restored member have not caught up yet."""
@@ -349,6 +353,14 @@ class ClusterMap(Value, frozen=True):
     def slots_in(self, setting: str) -> SlotSet:
         """Returns the value of a setting that lists slots."""
         return SlotSet.parse(self.settings.get(setting, ""))
+
+    def slots_by_suffix(self, prefix: str) -> dict[str, SlotSet]:
+        """Returns the values of the settings with this prefix, by the rest of their names."""
+        return {
+            name.removeprefix(prefix): SlotSet.parse(slots)
+            for name, slots in self.settings.items()
+            if name.startswith(prefix)
+        }
 
     def with_slots_in(self, setting: str, slots: SlotSet) -> ClusterMap:
         others = {name: value for name, value in self.settings.items() if name != setting}
@@ -438,6 +450,8 @@ class ClusterMap(Value, frozen=True):
             return
         try:
             _ = self.taken_back, self.slots_in(MAY_EMPTY), *map(self.catching_up, self.members)
+            if not self.cancelled_moves.keys() <= self.members.keys():
+                yield "a cancelled move names a node that is not a member"
         except ValueError:
             yield "a setting that lists slots is malformed"
         yield from self._flaws_of_slots()

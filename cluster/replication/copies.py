@@ -290,7 +290,7 @@ def _is_replaceable(state: NodeState, layout: Layout, group: Group) -> bool:
 
 def _is_unlisted(state: NodeState, group: Group) -> bool:
     target = group.target
-    listed = target.wanted + target.reported + target.remote
+    listed = target.wanted + target.reported + target.remote + target.cancelled
     return bool(target.reported) and state.name not in listed and not target.is_frozen
 
 

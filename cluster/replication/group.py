@@ -140,8 +140,9 @@ class Group:
         self.configuration = decode_configuration(data) if data else Configuration(())
         self.configuration_index = index
         quorum = self.quorum = self._find_quorum()
+        target = self.target
         self.members = tuple(
-            dict.fromkeys(self.target.wanted + quorum.voters + self.target.remote)
+            dict.fromkeys(target.wanted + quorum.voters + target.remote + target.cancelled)
         )
         self.replicas = tuple([name for name in self.members if name in quorum.voters])
         self.is_joint = (

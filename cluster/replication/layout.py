@@ -30,7 +30,9 @@ class Target:
     is_frozen: bool = False
     """All voters were lost. The copies must not change until the map has chosen one."""
     is_unconfirmed: bool = False
-    """A switchover was taken back, and a leader with an older map might still carry it out."""
+    """A leader with an older map might still carry out a cancelled move or switchover."""
+    cancelled: tuple[str, ...] = ()
+    """The nodes of cancelled moves, if the majority is lost. They may have the longest log."""
     restored: frozenset[str] = frozenset()
     """The members that were once restored from older copies."""
     has_lost_majority: bool = False
@@ -75,9 +77,10 @@ class Layout:
         home = cluster_map.home_datacenter
         self.orphans = frozenset([partition.number for partition in cluster_map.orphans()])
         copies = cluster_map.copies
-        self._unconfirmed = SlotSet.union(cluster_map.taken_back.values())
+        self._cancelled = cancelled = cluster_map.cancelled_moves
+        self._unconfirmed = SlotSet.union([*cluster_map.taken_back.values(), *cancelled.values()])
         self._restored = frozenset(str(n) for n, m in cluster_map.members.items() if m.set_backs)
-        self._basis = self.removed, home, copies, self._unconfirmed, self._restored
+        self._basis = self.removed, home, copies, self._unconfirmed, cancelled, self._restored
         self.remote_nodes = tuple(
             str(node)
             for node, other in cluster_map.members.items()
@@ -89,6 +92,7 @@ class Layout:
                 name in partition.voters
                 or name in voters_wanted(placements, home)
                 or (copies and name in cluster_map.remote_of(placements))
+                or (name in cancelled and name in self.target(partition.number).cancelled)
             ):
                 self.own.append(partition)
             if partition.parent is not None:
@@ -128,6 +132,8 @@ class Layout:
         remote = tuple(map(str, self.map.remote_of(partition.placements)))
         parent = None if partition.parent is None else self.partitions.get(partition.parent)
         known = Configuration(partition.voters or (parent.voters if parent else ()))
+        has_lost_majority = Quorum.of(known, self.removed).has_lost_majority
+        cancelled = self._cancelled.items() if has_lost_majority else ()
         return Target(
             wanted,
             reported,
@@ -136,8 +142,9 @@ class Layout:
             remote,
             is_frozen=number in self.orphans,
             is_unconfirmed=bool(self._unconfirmed & partition.slots),
+            cancelled=tuple([name for name, slots in cancelled if slots & partition.slots]),
             restored=self._restored,
-            has_lost_majority=Quorum.of(known, self.removed).has_lost_majority,
+            has_lost_majority=has_lost_majority,
         )
 
     def wanted_slots(self, number: int, slots: SlotSet) -> SlotSet:

@@ -50,7 +50,7 @@ def reconfigure(state: NodeState, layout: Layout, group: Group) -> None:
             _report(state, group)
         elif target.is_unconfirmed:
             # A leader starts no change while its log has a newer configuration than its map. So
-            # this entry ends the switchover for leaders with older maps, too.
+            # this entry ends the cancelled change for leaders with older maps, too.
             _change(state, group, configuration.voters)
         elif set(configuration.voters) != set(target.reported):
             # The voters that knew of the split were lost, and the last one has split again.

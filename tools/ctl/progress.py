@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from attrs import frozen
 
+from cluster.metadata.values import CANCELLED_PREFIX
 from cluster.overview import STARTING, Moves
 from tools.ctl.cluster import Cluster, Document, Outcome, Plan, Status
 from tools.ctl.output import Failure, Line, duration, labels, plural, size, table
@@ -171,6 +172,8 @@ def drain_line(cluster: Cluster, node: str, *, is_self: bool) -> Line:
     is_confirmed = True
     if found is not None and found.status in ("alive", "suspected"):
         left, is_confirmed = max(left, found.copies or 0), found.copies is not None
+    elif found is not None and not left:
+        is_confirmed = CANCELLED_PREFIX + node not in cluster.status().settings
     if left:
         text = f"the node still has copies of {plural(left, 'partition')}: do not switch it off"
     elif found is not None and found.is_metadata_voter:

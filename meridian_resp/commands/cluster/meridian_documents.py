@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from cluster.identity import NodeId
 from cluster.membership.messages import MemberStatus
 from cluster.metadata.libraries import settings_of
 from cluster.metadata.partition_changes import plan_moves
@@ -22,7 +23,6 @@ from cluster.slots import SLOT_COUNT
 from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue, plain, roles_of
 
 if TYPE_CHECKING:
-    from cluster.identity import NodeId
     from cluster.membership.events import MemberView
     from meridian_resp.session.cluster_port import ClusterPort
 
@@ -157,6 +157,13 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
             else:
                 advice = f". Start it, or remove it: meridian-ctl decommission {node[:8]}"
             yield f"node {member.label} {word}, with copies of {held} partitions{advice}"
+    for name, slots in cluster_map.cancelled_moves.items():
+        if name not in live:
+            yield (
+                f"node {cluster_map.members[NodeId(name)].label} is down, and may have the newest "
+                f"keys of the slots {slots}, whose move to it was cancelled. If these slots stay "
+                f"unserved, start it. {_RECOVER}"
+            )
     yield from overview.crowded()
 
 

@@ -11,6 +11,7 @@ from cluster.identity import NodeId
 from cluster.membership.node_metadata import NodeMetadata
 from cluster.metadata.commands import (
     AddMember,
+    CancelMove,
     MoveSlots,
     ReplaceMember,
     SetCopies,
@@ -29,6 +30,7 @@ from cluster.slots import SLOT_COUNT, SlotSet
 from tests.cluster.control.calm_world import CalmWorld, map_of
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.harness.crashable_files import CrashableFileSystem
+from tests.sim import cluster_world
 from tests.sim.cluster_world import SimulatedMachine
 
 BY_HAND = ControlOptions(is_auto_rebalance=False)
@@ -145,6 +147,30 @@ def test_a_member_that_leaves_is_emptied_and_removed() -> None:
     world.run_until(lambda: leaving.node != node, 60.0)
     total = sum(led_by(world, machine) for machine in world.machines[:3])
     assert total == SLOT_COUNT
+
+
+def test_a_dead_member_of_a_cancelled_move_stays_until_the_group_has_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It does not hold up the removal of another member."""
+    world = CalmWorld(3, options=BY_HAND)
+    world.meet()
+    asked, late = world.machines[0], [world.world.add(BY_HAND) for _ in range(2)]
+    world.meet(*late)
+    target, other = sorted(machine.node for machine in late)
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster_world, "group_reports", lambda _: ())
+        world.must(asked, MoveSlots(map_of(asked).partitions[0].slots, target))
+        world.run_until(lambda: map_of(asked).is_moving(map_of(asked).partitions[0]))
+        world.must(asked, CancelMove(0))
+        for machine in late:
+            world.world.crash(machine, "kept")
+            world.must(asked, SetMemberState(machine.node, MemberState.LEAVING))
+        world.run_until(lambda: other not in map_of(asked).members)
+        world.run(10.0)
+        assert target in map_of(asked).members
+    world.must(asked, SetSetting("color", "red"))  # the groups report with the next map
+    world.run_until(lambda: target not in map_of(asked).members)
 
 
 def test_an_empty_node_at_the_address_of_a_dead_member_takes_its_place() -> None:

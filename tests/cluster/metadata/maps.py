@@ -93,11 +93,12 @@ def refusal(current: ClusterMap, command: MapCommand) -> str:
 
 def group_reports(current: ClusterMap) -> tuple[VoterReport, ...]:
     """What the leaders of groups report when they have finished their moves and splits."""
+    cancelled = SlotSet.union(current.cancelled_moves.values())
     return tuple(
         VoterReport(number, wanted, partition.configuration + 1)
         for number, partition in current.partitions.items()
         for wanted in [voters_wanted(partition.placements, current.home_datacenter)]
-        if set(wanted) != set(partition.voters)
+        if set(wanted) != set(partition.voters) or cancelled & partition.slots
     )
 
 

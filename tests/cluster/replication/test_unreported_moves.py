@@ -17,13 +17,14 @@ class UnreportedMove(Script):
     """The map's voters are A, C and D. B has replaced A, and then C and D are lost.
 
     A and B are stopped. With `has_split`, the partition comes from a split that A has missed.
+    The protocol version is the last one in which the map forgets the move, so A does not wait.
     """
 
     muted = ""
     """The reports of these nodes do not reach the map."""
 
     def __init__(self, *, has_split: bool = False, term: int = 10) -> None:
-        maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["CAD"]))
+        maps = DatacenterMaps(datacenter_map({"dc1": "ABCD"}, ["CAD"], protocol=15))
         super().__init__(maps=maps)
         assert self.is_healed()
         for name in "CAD":

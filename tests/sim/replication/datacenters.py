@@ -98,7 +98,9 @@ class DatacenterMaps(Maps):
         return False
 
 
-def datacenter_map(nodes: Mapping[str, str], groups: Sequence[str]) -> ClusterMap:
+def datacenter_map(
+    nodes: Mapping[str, str], groups: Sequence[str], protocol: int = PROTOCOL_MAX
+) -> ClusterMap:
     """Returns a first map, whose home is dc1.
 
     Args:
@@ -106,7 +108,7 @@ def datacenter_map(nodes: Mapping[str, str], groups: Sequence[str]) -> ClusterMa
         groups: the nodes of each partition.
     """
     members = {
-        name: MapMember(name, Endpoint(name, 1), datacenter=dc, protocol_max=PROTOCOL_MAX)
+        name: MapMember(name, Endpoint(name, 1), datacenter=dc, protocol_max=protocol)
         for dc, names in nodes.items()
         for name in names
     }
@@ -122,7 +124,7 @@ def datacenter_map(nodes: Mapping[str, str], groups: Sequence[str]) -> ClusterMa
         members=members,
         partitions=partitions,
         settings={COPIES_PREFIX + dc: "3" for dc in nodes if dc != "dc1"},
-        protocol=PROTOCOL_MAX,
+        protocol=protocol,
     )
 
 

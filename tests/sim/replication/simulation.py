@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 
+from tests.sim.replication.cancelled_moves import CancelledMoveWorld
 from tests.sim.replication.datacenters import DatacenterWorld
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
@@ -33,6 +34,7 @@ def run_seed(
     has_old_copies: bool = False,
     has_missed_moves: bool = False,
     has_restores_in_turn: bool = False,
+    has_cancelled_moves: bool = False,
 ) -> Counter[str]:
     """Run one history and return what happened in it.
 
@@ -55,6 +57,8 @@ def run_seed(
         kind, changes = MissedMoveWorld, {"has_datacenters": has_datacenters}
     if has_restores_in_turn:
         kind, changes = RestoreInTurnWorld, {"has_datacenters": has_datacenters}
+    if has_cancelled_moves:
+        kind, changes = CancelledMoveWorld, {"has_datacenters": has_datacenters}
     world = kind(seed, changes=changes, trace=trace, make_disk=EngineDisk if has_engine else Disk)
     try:
         world.run()
@@ -66,6 +70,7 @@ def run_seed(
         replay += " --old-copies" if has_old_copies else ""
         replay += " --missed-moves" if has_missed_moves else ""
         replay += " --restores-in-turn" if has_restores_in_turn else ""
+        replay += " --cancelled-moves" if has_cancelled_moves else ""
         raise AssertionError(f"{error}\nreplay with: {replay}") from error
     return world.counts
 
@@ -103,8 +108,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--old-copies", action="store_true", help="nodes restored from backups")
     parser.add_argument("--missed-moves", action="store_true", help="old maps after a recovery")
     parser.add_argument("--restores-in-turn", action="store_true", help="accepted one at a time")
+    parser.add_argument("--cancelled-moves", action="store_true", help="followed by a restore")
     options = parser.parse_args(arguments)
-    if (options.old_copies or options.missed_moves or options.restores_in_turn) and options.engine:
+    restores = options.old_copies or options.missed_moves or options.restores_in_turn
+    if (restores or options.cancelled_moves) and options.engine:
         parser.error("histories with restored nodes cannot copy the disks of --engine")
     logging.disable(logging.ERROR)  # the storage engine reports each fault
     run = functools.partial(
@@ -116,6 +123,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_old_copies=options.old_copies,
         has_missed_moves=options.missed_moves,
         has_restores_in_turn=options.restores_in_turn,
+        has_cancelled_moves=options.cancelled_moves,
     )
     return run_seeds(run, range(options.first, options.first + options.seeds))
 

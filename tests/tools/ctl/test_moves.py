@@ -12,6 +12,7 @@ from cluster.metadata.values import Claim, ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
 from cluster.requests import Done, Request
 from cluster.slots import SlotSet
+from cluster.versions import PROTOCOL_MAX
 from meridian_resp.commands.cluster.meridian_documents import troubles
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
 from tests.harness.cluster_statistics import statistics_of
@@ -21,7 +22,7 @@ from tools.connection import Connection
 from tools.ctl.cluster import Cluster
 from tools.ctl.commands import changes
 from tools.ctl.output import Failure
-from tools.ctl.progress import Pace, wait_drained, wait_settled
+from tools.ctl.progress import Pace, drain_line, wait_drained, wait_settled
 
 Capture = pytest.CaptureFixture[str]
 A, B, C, D = (node_id(number) for number in range(4))
@@ -111,6 +112,23 @@ def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:
     assert not reports
     assert lines[0].text.startswith("[................] 128 partitions to move")
     assert lines[-1].text.endswith("can be switched off")
+
+
+def test_a_dead_node_of_a_cancelled_move_does_not_count_as_empty() -> None:
+    upgrades = [c.UpdateMember(replace(it, protocol_max=PROTOCOL_MAX)) for it in MEMBERS]
+    planned = committed(run(JOINED, *upgrades))
+    number = planned.partitions_with(D)[0].number
+    moving = run(planned, c.StartMoves((number,)))
+    cancelled = run(moving, *(c.CancelMove(it.number) for it in moving.moves()))
+    partition = cancelled.partitions[number]
+    confirmed = run(cancelled, c.ReportVoters((c.VoterReport(number, partition.voters, 1),)))
+    for current, is_empty in ((cancelled, False), (confirmed, True)):
+        cluster = fake_cluster(current, D)
+        with cluster_server(cluster) as server, Connection(server.address) as connection:
+            line = drain_line(Cluster(connection), D, is_self=False)
+        assert line.data["may_be_switched_off"] == is_empty
+        warning = f"may have the newest keys of the slots {partition.slots}"
+        assert any(warning in text for text in troubles(cluster)) != is_empty
 
 
 @pytest.mark.parametrize("waiting", [(), ("--wait",)])

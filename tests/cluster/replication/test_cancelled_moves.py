@@ -1,0 +1,100 @@
+"""A move that is cancelled too late has made voters that the map does not list."""
+
+from __future__ import annotations
+
+import pytest
+
+from cluster.metadata import partition_changes
+from cluster.metadata.commands import CancelMove, RemoveMember, StartMoves
+from tests.cluster.replication.test_missed_moves import MissedMove
+from tests.harness.effort import effort
+from tests.sim.replication.disk import Disk
+from tests.sim.replication.simulation import run_seed
+
+
+def finish_move_unreported() -> tuple[MissedMove, dict[str, Disk]]:
+    """Only D, E and F have the last write, and they are down. C has missed the move.
+
+    Returns backups of A and B from before the move.
+    """
+    script = MissedMove("ABCDEFG")
+    script.behind = ""
+    backups = script.make_backups("AB")
+    assert script.is_healed()
+    script.stop("C")
+    script.maps.withholds_moves = True
+    script.maps.move(1, "DEF")
+    script.maps.do_duties({})
+    script.run_ticks()
+    script.write(b"new", need=3)
+    for name in "DEF":
+        script.stop(name)
+    script.maps.withholds_moves = False
+    script.start("C")
+    return script, backups
+
+
+@pytest.mark.parametrize("cause", ["loss", "abort", "plan"])
+def test_restored_voters_wait_for_the_nodes_of_a_cancelled_move(cause: str) -> None:
+    script, backups = finish_move_unreported()
+    if cause == "loss":
+        script.lose("B")
+        del backups["B"]
+    elif cause == "abort":
+        assert script.maps.apply(CancelMove(1))
+    else:
+        script.maps.move(1, "ABG")
+        assert script.maps.apply(StartMoves((1,)))
+    script.restore(backups)
+    assert not script.run_ticks(until=lambda: any(map(script.leads, script.processes)))
+    for name in "DEF":
+        script.start(name)
+    script.heal_with(b"new")
+
+
+def test_a_node_of_a_cancelled_move_is_not_removed_while_it_may_be_a_voter() -> None:
+    script, _ = finish_move_unreported()
+    assert script.maps.apply(CancelMove(1))
+    script.run_ticks()
+    assert not script.maps.apply(RemoveMember("D"))
+    for name in "DEF":
+        script.start(name)
+    script.heal_with(b"new")
+    assert script.maps.apply(RemoveMember("D"))
+
+
+def test_the_partition_continues_when_the_loss_of_these_nodes_is_accepted() -> None:
+    script, backups = finish_move_unreported()
+    assert script.maps.apply(CancelMove(1))
+    script.restore(backups)
+    script.lose("DEF")
+    script.heal_with(b"old")
+
+
+def test_a_move_that_never_began_is_forgotten_while_its_node_is_down() -> None:
+    """A later restore does not wait for that node."""
+    script = MissedMove("ABCD")
+    script.behind = ""
+    backups = script.make_backups("AB")
+    script.stop("D")
+    script.maps.move(1, "ABD")
+    script.maps.do_duties({})
+    script.run_ticks()
+    assert script.maps.apply(CancelMove(1)) and script.maps.newest.cancelled_moves
+    assert script.run_ticks(until=lambda: not script.maps.newest.cancelled_moves)
+    script.restore(backups)
+    assert script.run_ticks(until=lambda: any(map(script.leads, "ABC")))
+
+
+@pytest.mark.slow
+def test_histories_with_a_restore_after_a_cancelled_move() -> None:
+    for seed in range(effort(30, 400)):
+        run_seed(seed, has_cancelled_moves=True)
+
+
+@pytest.mark.slow
+def test_these_histories_fail_if_the_map_forgets_the_move(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(partition_changes, "_with_cancelled_moves", lambda current, _: current)
+    with pytest.raises(AssertionError, match="went back"):
+        for seed in range(100):
+            run_seed(seed, has_cancelled_moves=True)
