@@ -90,6 +90,7 @@ class OldMapWorld(MissedSplitWorld):
         """Some lost nodes have joined after the remaining map. Returns the others."""
         current, random = self.maps.newest, Random(f"unknown {self.now}")
         placed = {node for partition in current.partitions.values() for node in partition.nodes()}
+        placed.update(current.cancelled_moves)
         unknown = [name for name in lost[1:] if name not in placed and random.random() < 0.5]
         members = {name: it for name, it in current.members.items() if name not in unknown}
         self.maps.all[-1] = replace(current, members=members)
