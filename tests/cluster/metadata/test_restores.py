@@ -56,6 +56,22 @@ def test_the_loss_of_another_node_changes_no_partition_that_has_lost_its_majorit
     assert maps.newest.partitions[1] == before
 
 
+def test_the_restore_of_another_node_changes_no_partition_that_has_lost_its_majority() -> None:
+    maps = restored_a()
+    assert maps.apply(AcceptOldCopy("B"))
+    before = maps.newest.partitions[1]
+    assert maps.apply(AcceptOldCopy("D"))
+    assert maps.newest.partitions[1] == before
+
+
+def test_half_of_the_voters_have_all_acknowledged_writes() -> None:
+    maps = restored_a()
+    maps.report(VoterReport(1, tuple("ABCD"), 4))
+    assert "1 of 3 partitions continue" in describe_loss(maps.newest, "B")[0]
+    assert maps.apply(AcceptOldCopy("B"))
+    assert without_majority(maps) == [2]
+
+
 def test_a_restored_learner_has_to_catch_up_too() -> None:
     maps = restored_a()
     maps.move(3, "ABC")
@@ -72,6 +88,12 @@ def test_the_description_of_a_loss_counts_only_intact_voters() -> None:
     assert "no key is lost" in describe_loss(maps.newest, "B")[0]
     assert nodes_to_ask(maps.newest, "B") == []
     assert maps.newest.settings == {}
+
+
+def test_the_description_of_a_loss_mentions_only_copies_that_remain() -> None:
+    current = restored_a().newest
+    assert "Restored copies" not in " ".join(describe_loss(current, "AB"))
+    assert "1 of 3 partitions continue" in " ".join(describe_loss(current, "ABC"))
 
 
 def test_a_report_from_before_the_last_restore_is_ignored() -> None:
@@ -104,6 +126,13 @@ def test_maps_of_version_14_stay_as_earlier_builds_compute_them() -> None:
     assert maps.newest.partitions[1].configuration == 2
     assert maps.apply(AcceptOldCopy("A"))
     assert maps.newest.partitions[1].configuration == 3
+
+
+@pytest.mark.parametrize(("protocol", "marked"), [(9, []), (10, [1, 2])])
+def test_restores_change_the_voters_from_version_10_on(protocol: int, marked: list[int]) -> None:
+    maps = restored_a(protocol)
+    assert maps.apply(AcceptOldCopy("B")) and maps.apply(AcceptOldCopy("C"))
+    assert without_majority(maps) == marked
 
 
 def test_version_14_counts_the_accepted_nodes_that_have_not_started() -> None:

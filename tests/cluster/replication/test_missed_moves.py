@@ -288,3 +288,50 @@ def test_a_restored_voter_that_gets_its_map_late_marks_its_votes(restarts: bool)
     script.start("C")
     script.heal_with(b"new")
     assert script.run_ticks(until=lambda: not script.maps.newest.catching_up("A"))
+
+
+def test_a_restored_voter_without_a_copy_that_gets_its_map_late_marks_its_votes() -> None:
+    """D is restored to a time when it waited for its snapshot. Only A still has the last write."""
+    script = MissedMove("ABCD")
+    script.behind = ""
+    script.isolate("D")
+    script.maps.move(1, "ABD")
+    script.maps.do_duties({})
+    script.run_ticks()
+    backups = script.make_backups("D")
+    script.heal_with(b"old")
+    script.isolate("B")
+    assert script.is_answered(script.send("A", "SET", b"k", b"new"))
+    script.stop("A")
+    script.restore(backups, has_map=False)
+    script.run_ticks(seconds=0.1)
+    script.stalled.clear()
+    assert not script.run_ticks(until=lambda: bool(script.leader()))
+    script.start("A")
+    script.heal_with(b"new")
+
+
+def test_an_outdated_log_is_not_elected_after_the_restored_nodes_have_left() -> None:
+    """B's log has a skipped term and still lists C, which is about to get a replica again."""
+    script = MissedMove("ABCDEF")
+    script.behind = ""
+    script.stop("B")
+    script.write(b"old")
+    backups = script.make_backups("AD")
+    script.move_to("ABD")
+    script.restore(backups)
+    script.start("B")
+    assert script.run_ticks(until=lambda: script.group("B").log.last_term > 10_000)
+    script.cut("AB")
+    assert script.run_ticks(until=lambda: script.leads("A"))
+    script.isolate("B")
+    script.run_ticks()
+    script.move_to("EFB")
+    script.write(b"new")
+    script.lose("AD")
+    script.stalled.clear()
+    script.cut("BE", "EB", "BF", "FB", "CE", "EC", "CF", "FC")
+    script.maps.move(1, "EFBC")
+    script.maps.do_duties({})
+    assert not script.run_ticks(until=lambda: script.leads("B"))
+    script.heal_with(b"new")

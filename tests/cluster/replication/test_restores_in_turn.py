@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata import restores
-from cluster.metadata.commands import AcceptOldCopy
+from cluster.metadata.commands import AcceptOldCopy, CancelMove
 from tests.cluster.replication.test_missed_moves import MissedMove
 from tests.harness.effort import effort
 from tests.sim.replication.datacenters import reports_of
@@ -75,6 +75,59 @@ def test_slots_without_a_copy_are_not_reported() -> None:
     script.restore(backups)
     script.run_ticks()
     assert script.maps.newest.catching_up("D") == script.maps.newest.partitions[1].slots
+    script.behind = "D"
+    script.run_ticks()
+    assert script.processes["D"].core.take_caught_up() is None
+
+
+def test_a_node_whose_map_lacks_a_split_does_not_report_the_new_part() -> None:
+    """A catches up on the old group from B, but cannot reach C, which leads the part."""
+    script = MissedMove("ABC", ["BAC"])
+    script.behind = "A"
+    script.restore(script.make_backups("A"))
+    script.stop("A")
+    script.maps.split(1)
+    script.run_ticks()
+    script.maps.move(2, "CBA")
+    script.maps.do_duties({})
+    assert script.run_ticks(until=lambda: script.leads("C", 2))
+    script.write(b"new", group=2)
+    script.cut("AC", "CA")
+    script.start("A")
+    script.run_ticks()
+    report = script.processes["A"].core.take_caught_up()
+    assert report and script.maps.apply(report)
+    assert script.maps.newest.catching_up("A") == script.maps.newest.partitions[2].slots
+
+
+def test_a_restored_voter_has_to_catch_up_on_a_part_that_is_not_placed_on_it() -> None:
+    """A move to D is cancelled too late, so the part of the next split starts on D."""
+    script = MissedMove("ABCD")
+    maps = script.maps
+    slots = maps.newest.partitions[1].slots
+    script.behind, maps.is_deaf = "", True
+    maps.move(1, "ABD")
+    maps.do_duties({})
+    script.run_ticks()
+    assert maps.apply(CancelMove(1))
+    maps.split(1)
+    maps.is_deaf = False
+    assert script.run_ticks(until=lambda: "D" in maps.newest.partitions[1].voters)
+    maps.is_deaf = True
+    script.run_ticks()
+    script.isolate("D")
+    script.restore(script.make_backups("D"))
+    script.run_ticks()
+    assert maps.newest.catching_up("D") == slots
+
+
+def test_a_restore_causes_no_election_in_other_partitions() -> None:
+    script = MissedMove("ABCD", ["ABC", "BCD"])
+    script.behind = ""
+    term = script.elect("B", 2).core.groups[2].term
+    script.restore(script.make_backups("A"))
+    script.run_ticks()
+    assert script.leads("B", 2) and script.group("B", 2).term == term
 
 
 @pytest.mark.parametrize(("change", "restores"), [("move", 1), ("split", 1), ("split", 2)])
@@ -108,6 +161,49 @@ def test_a_remote_copy_with_the_longest_log_continues_the_partition(
     assert script.is_healed(), script.find_difference()
     for number in script.maps.newest.partitions:
         assert script.values(number) == 3 * [{b"k": b"new"}]
+
+
+@pytest.mark.parametrize("survivor", ["C", "F"], ids=["former voter", "remote copy"])
+def test_the_only_log_with_an_unreported_move_continues_a_part(survivor: str) -> None:
+    """The parent of the part keeps its majority."""
+    script = MissedMove("ABCDGH", ["CABF"], remote="F")
+    script.behind = ""
+    script.maps.split(1)
+    assert script.is_healed()
+    script.move_to("DGH")
+    backups = script.make_backups("ABCDF".replace(survivor, ""))
+    script.elect("C", 2)
+    script.maps.withholds_moves = True
+    script.maps.move(2, "ABD")
+    script.maps.do_duties({})
+    script.write(b"new", group=2)
+    script.run_ticks()
+    script.restore(backups)
+    script.maps.withholds_moves = False
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2) == 3 * [{b"k": b"new"}]
+
+
+def test_a_remote_copy_does_not_lead_while_the_voters_have_their_majority() -> None:
+    """The remaining voters reach F, but not each other."""
+    script = MissedMove("ABC", ["ABCF"], remote="F")
+    script.behind = ""
+    script.restore(script.make_backups("B"))
+    script.elect("A")
+    script.stop("A")
+    script.cut("BC", "CB")
+    assert not script.run_ticks(until=lambda: script.leads("F"))
+
+
+def test_a_restored_remote_copy_waits_until_a_failover_chooses_it() -> None:
+    script = MissedMove("ABC", ["ABCF"], remote="F")
+    script.behind = ""
+    script.restore(script.make_backups("F"))
+    assert script.is_healed()
+    script.lose("ABC")
+    assert not script.run_ticks(until=lambda: script.leads("F"))
+    assert script.maps.do_duties(reports_of(script.processes))
+    script.heal_with(b"old")
 
 
 def test_a_restored_voter_does_not_catch_up_from_a_leader_that_takes_it_for_a_learner() -> None:
@@ -152,12 +248,15 @@ def test_the_source_of_a_failover_may_be_accepted_before_it_leads() -> None:
     script.heal_with(b"old")
 
 
-@pytest.mark.parametrize("was_restored", [False, True])
-def test_only_a_restore_makes_recovering_voters_wait_for_a_former_one(was_restored: bool) -> None:
-    script = MissedMove("ABCD")
+@pytest.mark.parametrize(("restored", "waits"), [("", False), ("B", True), ("E", False)])
+def test_only_a_restore_makes_recovering_voters_wait_for_a_former_one(
+    restored: str, waits: bool
+) -> None:
+    """E never has a replica."""
+    script = MissedMove("ABCDE")
     script.behind = ""
-    if was_restored:
-        script.restore(script.make_backups("B"))
+    if restored:
+        script.restore(script.make_backups(restored))
         assert script.is_healed()
     script.stop("A")
     script.maps.withholds_moves = True
@@ -166,9 +265,23 @@ def test_only_a_restore_makes_recovering_voters_wait_for_a_former_one(was_restor
     script.run_ticks()
     script.cut_power("BCD")
     script.maps.withholds_moves = False
-    assert script.run_ticks(until=lambda: bool(script.leader())) != was_restored
+    assert script.run_ticks(until=lambda: bool(script.leader())) != waits
     script.lose("A")
     script.heal_with(b"old")
+
+
+def test_intact_new_voters_do_not_wait_for_the_former_ones_after_a_restore() -> None:
+    script = MissedMove("ABCDE")
+    script.behind = ""
+    script.restore(script.make_backups("B"))
+    assert script.is_healed()
+    script.maps.withholds_moves = True
+    script.maps.move(1, "BDE")
+    script.maps.do_duties({})
+    assert script.run_ticks(until=lambda: script.leads("B"))
+    for name in "ABC":
+        script.stop(name)
+    script.write(b"new")
 
 
 @pytest.mark.slow
