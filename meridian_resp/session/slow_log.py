@@ -112,10 +112,9 @@ _SECRET_PARAMETERS: Final = frozenset(
     | {b"tls-key-file-pass", b"tls-client-key-file-pass"}
 )
 _MIGRATE_OPTIONS: Final = frozenset({b"COPY", b"REPLACE", b"KEYS", *CREDENTIALS})
-#: Commands that have another command among their arguments, with the index of its name.
-_INNER_COMMANDS: Final[dict[tuple[bytes, ...], int]] = {
-    (b"COMMAND", b"GETKEYS"): 2, (b"COMMAND", b"GETKEYSANDFLAGS"): 2, (b"ACL", b"DRYRUN"): 3,
-}  # fmt: skip
+#: Commands that have another command among their arguments, with the subcommands that do.
+_OUTER_COMMANDS: Final = {b"COMMAND": (b"GETKEYS", b"GETKEYSANDFLAGS"), b"ACL": (b"DRYRUN",)}
+_SECRET_COMMANDS: Final = frozenset({b"ACL", b"AUTH", b"CONFIG", b"HELLO", b"MIGRATE"})
 
 
 def redacted(arguments: list[bytes], original_name: Callable[[bytes], bytes]) -> list[bytes]:
@@ -123,17 +122,17 @@ def redacted(arguments: list[bytes], original_name: Callable[[bytes], bytes]) ->
 
     `original_name` returns the name that a command had before `rename-command`, in upper case.
     """
-    at, name = 0, original_name(arguments[0])
-    while at + 2 < len(arguments):
-        if name == b"CONSISTENCY":  # dispatch has removed a valid prefix
-            lacks_level = original_name(arguments[at + 1]) == b"AUTH"
-            return _only_first(at + (2 if lacks_level else 3), arguments)
-        offset = _INNER_COMMANDS.get((name, arguments[at + 1][:16].upper()))
-        if offset is None or at + offset >= len(arguments):
-            break
-        at += offset
-        name = original_name(arguments[at])
-    return arguments[:at] + _without_secrets(name, arguments[at:])
+    name = original_name(arguments[0])
+    if name == b"CONSISTENCY" and len(arguments) > 2:  # dispatch has removed a valid prefix
+        lacks_level = original_name(arguments[1]) == b"AUTH"
+        return _only_first(2 if lacks_level else 3, arguments)
+    subcommands = _OUTER_COMMANDS.get(name)
+    if subcommands and len(arguments) > 2 and arguments[1].upper() in subcommands:
+        # If an argument is missing or extra, the inner command can begin at any position.
+        for at in range(2, len(arguments)):
+            if original_name(arguments[at]) in _SECRET_COMMANDS:
+                return _only_first(at + 1, arguments)
+    return _without_secrets(name, arguments)
 
 
 def _without_secrets(word: bytes, arguments: list[bytes]) -> list[bytes]:
@@ -166,7 +165,7 @@ def _without_target_credentials(arguments: list[bytes]) -> list[bytes]:
 
 
 def _without_credentials(arguments: list[bytes]) -> list[bytes]:
-    """Removes the arguments of AUTH from HELLO."""
+    """Removes the arguments of AUTH from HELLO, and everything from an unknown option on."""
     shown = list(arguments)
     at = 1  # the error NOAUTH suggests HELLO AUTH without a version
     while at < len(shown):
@@ -174,15 +173,19 @@ def _without_credentials(arguments: list[bytes]) -> list[bytes]:
         if word == b"AUTH":
             shown[at + 1 : at + 3] = [REDACTED] * len(shown[at + 1 : at + 3])
             at += 3
+        elif word == b"SETNAME":
+            at += 2
+        elif at == 1:
+            at += 1
         else:
-            at += 2 if word == b"SETNAME" else 1
+            return _only_first(at, shown)
     return shown
 
 
 def _without_secret_values(arguments: list[bytes]) -> list[bytes]:
     """Removes the values of secret options from CONFIG SET."""
     shown = list(arguments)
-    for at in range(3, len(shown), 2):
-        if shown[at - 1].lower() in _SECRET_PARAMETERS:
+    for at in range(3, len(shown)):  # an earlier option may lack its value
+        if arguments[at - 1].lower() in _SECRET_PARAMETERS:
             shown[at] = REDACTED
     return shown

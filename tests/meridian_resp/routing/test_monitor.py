@@ -47,4 +47,4 @@ async def test_passwords_are_not_shown(servers: JoinedServers, autojump_clock: C
     await monitor.ask("MONITOR")
     await servers.ask(1, "COMMAND GETKEYS MIGRATE host 1 key 0 1 AUTH sesame")
     (line,) = await monitor.take()
-    assert line.endswith('"AUTH" "(redacted)"')
+    assert line.endswith('"MIGRATE"' + 7 * ' "(redacted)"')

@@ -50,7 +50,44 @@ async def test_the_slow_log_hides_the_password_of_a_renamed_command(
         await servers.ask(1, "CONFIG SET slowlog-log-slower-than 0")
         await servers.ask(1, command)
         (entry,) = await servers.ask(1, "SLOWLOG GET 1")
-        assert entry[3] == command.replace("sesame", "(redacted)").split()
+        assert entry[3][0] == command.split()[0] and entry[3][-1] == "(redacted)"
+
+
+@pytest.mark.parametrize(
+    "outer",
+    [
+        "ACL DRYRUN",
+        "ACL DRYRUN two words",
+        "ACL DRYRUN default ACL DRYRUN",
+        "COMMAND GETKEYS COMMAND",
+        "COMMAND GETKEYS COMMAND GETKEYS",
+        "COMMAND GETKEYSANDFLAGS ACL DRYRUN",
+    ],
+)
+@pytest.mark.parametrize(
+    "inner",
+    [
+        "AUTH sesame",
+        "HELLO 3 AUTH user sesame",
+        "MIGRATE host 1 key 0 1 AUTH2 user sesame",
+        "ACL SETUSER user >sesame",
+        "CONFIG SET requirepass sesame",
+    ],
+)
+async def test_a_password_is_hidden_wherever_the_inner_command_begins(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, outer: str, inner: str
+) -> None:
+    renamed = inner.split()[0]
+    rename(monkeypatch, renamed.encode(), b"other")
+    threshold = "CONFIG SET slowlog-log-slower-than 0"
+    async with joined() as servers:
+        await servers.ask(1, threshold.replace(renamed, "other"))
+        monitor = servers.connect(1)
+        await monitor.ask("MONITOR")
+        await servers.ask(1, f"{outer} {inner}".replace(renamed, "other"))
+        assert "sesame" not in str(await monitor.take())
+        (entry,) = await servers.ask(1, "SLOWLOG GET 1")
+        assert entry[3][-1] == "(redacted)"
 
 
 @pytest.mark.parametrize("name", ["other", "AUTH"], ids=["new name", "old name"])
