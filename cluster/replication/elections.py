@@ -52,11 +52,13 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     log = group.log
     if not group.has_copy or group.number in state.installing or state.is_resigning:
         return False
-    if group.target.is_frozen or group.is_void:
-        # The restore of a failover's source changes the configuration that `is_source` looks for.
-        is_restored_alone = state.name in group.target.restored and group.replicas == (state.name,)
-        is_source = group.is_source or (is_restored_alone and group.target.has_lost_majority)
-        return is_source and not group.target.is_frozen
+    if group.target.is_frozen:
+        return False
+    if group.is_void:
+        # After a restore, all logs may be from before the failover. A later log has a higher
+        # term, and the vote of its node is needed.
+        is_restored = group.has_restored_voter and group.target.has_lost_majority
+        return group.is_source or (is_restored and state.name in group.members)
     if group.end > (log.last_term, log.last):
         return False
     # A removed voter may be the only node that has the entry which removes it. If the others were

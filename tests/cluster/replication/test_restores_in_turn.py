@@ -237,6 +237,21 @@ def test_a_restored_voter_does_not_catch_up_from_a_leader_that_takes_it_for_a_le
     script.heal_with(b"new")
 
 
+@pytest.mark.parametrize("remote", ["F", "FG", "FGH"])
+def test_all_voters_may_be_restored_to_a_time_before_their_failover(remote: str) -> None:
+    script = MissedMove("ABC", ["ABC" + remote], remote=remote)
+    script.behind = ""
+    assert script.is_healed()
+    backups = script.make_backups(remote)
+    assert script.is_healed()
+    script.lose("ABC")
+    script.run_ticks(seconds=0.5)
+    assert script.maps.do_duties(reports_of(script.processes))
+    script.heal_with(b"old")
+    script.restore(backups)
+    script.heal_with(b"old")
+
+
 def test_the_source_of_a_failover_may_be_accepted_before_it_leads() -> None:
     script = MissedMove("ABC", ["ABCF"], remote="F")
     script.behind = ""

@@ -215,3 +215,38 @@ class OldCopyWorld(OldMapWorld):
         self.absent.clear()
         self._restart_clients()
         self._check_end(newest)
+
+
+class RestoredFailoverWorld(OldMapWorld):
+    """The home is lost. Nodes of the new home are then restored to a time before the failover."""
+
+    homes = ("ABC", "ABCD")
+    remote_nodes, remote_copies = "FGJK", 3
+
+    def run(self) -> None:
+        random, maps = self.random, self.maps
+        self._write_markers()
+        home, remote, backups = maps.nodes_in("dc1"), maps.nodes_in("dc2"), {}
+        for name in random.sample(remote, random.randint(2, len(remote))):
+            self._change_partitions(random.choice((0, 0, 1)))
+            backups[name] = self.back_up(name)
+        self._change_partitions(random.choice((0, 1)))
+        self._keep_down(home)
+        self._accept_loss(home)
+        while maps.newest.orphans():
+            self._run_without_clients()
+        self._keep_down(random.sample(remote, random.choice((0, 0, 1))))
+        self.run_until(lambda: False, random.choice((0.01, 0.1, 1)))
+        self._request_markers(ALL_SLOTS, maps.newest.epoch + 1)
+        self.run_steps(30)
+        self._change_partitions(random.choice((0, 0, 1)))
+        self._keep_down(list(backups))
+        self._calm_down()
+        self._restore(backups)
+        newest = self._find_voters_markers(self.marked)
+        if newest is None:
+            self.counts["histories with a partition in no backup"] = 1
+            return
+        self.absent -= set(remote)
+        self._restart_clients()
+        self._check_end(newest)

@@ -16,7 +16,13 @@ from tests.sim.replication.disk import Disk
 from tests.sim.replication.engine_disk import EngineDisk
 from tests.sim.replication.missed_moves import MissedMoveWorld
 from tests.sim.replication.missed_splits import MissedSplitWorld
-from tests.sim.replication.old_maps import LaggingWorld, OldCopyWorld, OldMapWorld, SwitchoverWorld
+from tests.sim.replication.old_maps import (
+    LaggingWorld,
+    OldCopyWorld,
+    OldMapWorld,
+    RestoredFailoverWorld,
+    SwitchoverWorld,
+)
 from tests.sim.replication.restores_in_turn import RestoreInTurnWorld
 from tests.sim.replication.world import World
 
@@ -52,7 +58,8 @@ def run_seed(
         kind = SwitchoverWorld if has_datacenters and seed % 2 == 0 else kind
         changes = {"has_datacenters": has_datacenters}
     if has_old_copies:
-        kind, changes = OldCopyWorld, {"has_datacenters": has_datacenters}
+        kind = RestoredFailoverWorld if has_datacenters and seed % 4 == 3 else OldCopyWorld
+        changes = {"has_datacenters": has_datacenters}
     if has_missed_moves:
         kind, changes = MissedMoveWorld, {"has_datacenters": has_datacenters}
     if has_restores_in_turn:
