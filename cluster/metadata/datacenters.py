@@ -14,6 +14,7 @@ from cluster.metadata.partition_changes import (
     CHECKING_PROTOCOL,
     is_changing_home,
     started,
+    with_cancelled_moves,
     with_partitions,
     with_target,
 )
@@ -107,6 +108,8 @@ def set_home(current: ClusterMap, command: SetHome) -> ClusterMap:
         unfinished = [p.slots for p in current.partitions.values() if is_changing_home(current, p)]
         slots = SlotSet.union([current.slots_in(TAKEN_BACK_PREFIX + home), *unfinished])
         current = current.with_slots_in(TAKEN_BACK_PREFIX + home, slots)
+    at_home = [p for p in current.partitions.values() if not is_changing_home(current, p)]
+    current = with_cancelled_moves(current, {p.number: p.replicas(name) for p in at_home})
     if current.protocol >= KEEPING_PROTOCOL:
         kept = [_with_leaving_voters(current, p) for p in current.partitions.values()]
         current = with_partitions(current, *kept)

@@ -191,15 +191,17 @@ def _find_moving(
     """Returns the leaderless partitions in which a move may have given these nodes a majority."""
     partitions = current.partitions
     held = [copy for it in reports.values() if isinstance(it, CopiesReport) for copy in it.held]
-    # The map does not show a move that was cancelled too late.
+    # Below protocol version 16, the map does not show a move that was cancelled too late.
     found = {
         copy.number
         for copy in held
         if (p := partitions.get(copy.number)) and copy.configuration > p.configuration
     }
+    cancelled = SlotSet.union(s for node, s in current.cancelled_moves.items() if node in nodes)
     for number, partition in partitions.items():
         wanted = set(voters_wanted(partition.placements, current.home_datacenter))
-        if current.is_moving(partition) and 2 * len(wanted.difference(nodes)) < len(wanted):
+        is_minority = 2 * len(wanted.difference(nodes)) < len(wanted)
+        if (is_minority and current.is_moving(partition)) or cancelled & partition.slots:
             found.add(number)
     return found - {led.number for report in reports.values() for led in report.partitions}
 

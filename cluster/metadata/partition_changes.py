@@ -13,7 +13,7 @@ cancelled move until the group has reported its voters again.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -34,6 +34,7 @@ from cluster.metadata.values import (
     MapMember,
     MapPartition,
     Placements,
+    Replicas,
     leader_in,
     leading_datacenter,
     nodes_in,
@@ -61,22 +62,29 @@ def with_partitions(current: ClusterMap, *changed: MapPartition) -> ClusterMap:
         if partitions.get(partition.number) != partition:
             partitions[partition.number] = replace(partition, epoch=current.epoch + 1)
     next_partition = max([current.next_partition, *(p.number + 1 for p in changed)])
-    current = _with_cancelled_moves(current, changed)
+    wanted = {
+        new.number: voters_wanted(new.placements, current.home_datacenter)
+        for new in changed
+        if current.partitions.get(new.number, new).placements != new.placements
+    }
+    current = with_cancelled_moves(current, wanted)
     return replace(current, partitions=partitions, next_partition=next_partition)
 
 
-def _with_cancelled_moves(current: ClusterMap, changed: Sequence[MapPartition]) -> ClusterMap:
-    """Notes the members that were about to become voters, and that the new placements lack."""
+def with_cancelled_moves(current: ClusterMap, wanted: Mapping[int, Replicas]) -> ClusterMap:
+    """Notes the members that were about to become voters, and are no longer wanted.
+
+    Args:
+        wanted: the next wanted voters of some partitions, by number.
+    """
     if current.protocol < _CANCELLING_PROTOCOL:
         return current
     home, dropped = current.home_datacenter, defaultdict(list)
-    for new in changed:
-        old = current.partitions.get(new.number, new)
-        # A failover compares all copies of a partition without voters.
-        if old.placements != new.placements and (voters := current.voters_of(old)):
-            kept = voters + voters_wanted(new.placements, home)
+    for number, new in wanted.items():
+        old = current.partitions[number]
+        if voters := current.voters_of(old):  # otherwise a failover compares all copies
             for node in voters_wanted(old.placements, home):
-                if node not in kept and node in current.members:
+                if node not in voters + new and node in current.members:
                     dropped[CANCELLED_PREFIX + node].append(old.slots)
     for setting, slots in dropped.items():
         current = current.with_slots_in(setting, current.slots_in(setting) | SlotSet.union(slots))

@@ -49,9 +49,13 @@ def report_caught_up(current: ClusterMap, command: ReportCaughtUp) -> ClusterMap
 
 
 def find_kept(current: ClusterMap, node: NodeId) -> list[MapPartition]:
-    """Returns the partitions of which a node has or gets a replica, including unreported parts."""
-    partitions = current.partitions.values()
-    return [p for p in partitions if node in p.nodes() or node in current.voters_of(p)]
+    """Returns the partitions of which a node may have or get a replica."""
+    cancelled = current.cancelled_moves.get(node)
+    return [
+        p
+        for p in current.partitions.values()
+        if node in p.nodes() or node in current.voters_of(p) or (cancelled and cancelled & p.slots)
+    ]
 
 
 def find_catching_up(current: ClusterMap, partition: MapPartition) -> set[NodeId]:

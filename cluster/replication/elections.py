@@ -292,7 +292,9 @@ def has_won(group: Group) -> bool:
     the remaining voters lack, including their own promotion.
     """
     votes, target = group.votes, group.target
-    if group.quorum.has_lost_majority and not votes.keys() >= set(group.members):
+    # An uncommitted entry can have the number that a restore has given to the map's configuration.
+    is_lost = target.has_lost_majority and group.configuration.number <= target.configuration
+    if (is_lost or group.quorum.has_lost_majority) and not votes.keys() >= set(group.members):
         return False
     # An older copy of a directory may have lost the entries that added the map's voters. Or it has
     # lost entries after an unreported move, of which one of the map's voters has the last copy.

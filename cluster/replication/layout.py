@@ -80,19 +80,21 @@ class Layout:
         self._cancelled = cancelled = cluster_map.cancelled_moves
         self._unconfirmed = SlotSet.union([*cluster_map.taken_back.values(), *cancelled.values()])
         self._restored = frozenset(str(n) for n, m in cluster_map.members.items() if m.set_backs)
-        self._basis = self.removed, home, copies, self._unconfirmed, cancelled, self._restored
+        self._basis = self.removed, home, copies, self._unconfirmed, self._restored
         self.remote_nodes = tuple(
             str(node)
             for node, other in cluster_map.members.items()
             if other.datacenter in copies and other.datacenter != home
         )
+        own_cancelled = cancelled.get(name)
         for partition in self.partitions.values():
             placements = partition.placements
+            is_cancelled = own_cancelled is not None and own_cancelled & partition.slots
             if (
                 name in partition.voters
                 or name in voters_wanted(placements, home)
                 or (copies and name in cluster_map.remote_of(placements))
-                or (name in cancelled and name in self.target(partition.number).cancelled)
+                or (is_cancelled and self.target(partition.number).has_lost_majority)
             ):
                 self.own.append(partition)
             if partition.parent is not None:

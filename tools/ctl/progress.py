@@ -172,8 +172,9 @@ def drain_line(cluster: Cluster, node: str, *, is_self: bool) -> Line:
     is_confirmed = True
     if found is not None and found.status in ("alive", "suspected"):
         left, is_confirmed = max(left, found.copies or 0), found.copies is not None
-    elif found is not None and not left:
-        is_confirmed = CANCELLED_PREFIX + node not in cluster.status().settings
+    elif found is not None and not left and CANCELLED_PREFIX + node in cluster.status().settings:
+        text = "the node may have keys from a cancelled move: keep its data directory"
+        return Line(text, {"copies": 0, "may_be_switched_off": False})
     if left:
         text = f"the node still has copies of {plural(left, 'partition')}: do not switch it off"
     elif found is not None and found.is_metadata_voter:

@@ -157,12 +157,15 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
             else:
                 advice = f". Start it, or remove it: meridian-ctl decommission {node[:8]}"
             yield f"node {member.label} {word}, with copies of {held} partitions{advice}"
+    states = overview.partitions
+    leaderless = [cluster_map.partitions[it.partition] for it in states if it.leader is None]
     for name, slots in cluster_map.cancelled_moves.items():
-        if name not in live:
+        count = sum(bool(slots & partition.slots) for partition in leaderless)
+        if count and name not in live:
             yield (
-                f"node {cluster_map.members[NodeId(name)].label} is down, and may have the newest "
-                f"keys of the slots {slots}, whose move to it was cancelled. If these slots stay "
-                f"unserved, start it. {_RECOVER}"
+                f"node {cluster_map.members[NodeId(name)].label} may have the newest keys of "
+                f"{count} unserved partitions, because their move to it was cancelled. Start it. "
+                f"If its disk is lost: meridian-ctl recover --accept-loss {name[:8]}"
             )
     yield from overview.crowded()
 

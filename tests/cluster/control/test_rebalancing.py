@@ -165,7 +165,9 @@ def test_a_dead_member_of_a_cancelled_move_stays_until_the_group_has_reported(
         world.must(asked, CancelMove(0))
         for machine in late:
             world.world.crash(machine, "kept")
-            world.must(asked, SetMemberState(machine.node, MemberState.LEAVING))
+        world.run(30.0)
+        for node in target, other:
+            world.must(asked, SetMemberState(node, MemberState.LEAVING))
         world.run_until(lambda: other not in map_of(asked).members)
         world.run(10.0)
         assert target in map_of(asked).members

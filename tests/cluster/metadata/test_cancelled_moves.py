@@ -64,6 +64,12 @@ def test_the_move_is_forgotten_with_its_partition() -> None:
     assert not maps.newest.cancelled_moves
 
 
+def test_a_restored_node_of_the_move_has_to_catch_up() -> None:
+    maps = cancel_move_to_d()
+    assert maps.apply(AcceptOldCopy("D"))
+    assert maps.newest.catching_up("D") == maps.newest.partitions[1].slots
+
+
 def test_earlier_protocol_versions_keep_their_effects() -> None:
     maps = cancel_move_to_d(15)
     assert not maps.newest.cancelled_moves and maps.apply(RemoveMember("D"))

@@ -5,23 +5,26 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata import partition_changes
-from cluster.metadata.commands import CancelMove, RemoveMember, StartMoves
+from cluster.metadata.commands import CancelMove, RemoveMember, SetCopies, SetHome, StartMoves
+from cluster.metadata.loss import describe_loss
 from tests.cluster.replication.test_missed_moves import MissedMove
 from tests.harness.effort import effort
+from tests.sim.replication.datacenters import reports_of
 from tests.sim.replication.disk import Disk
 from tests.sim.replication.simulation import run_seed
 
 
-def finish_move_unreported() -> tuple[MissedMove, dict[str, Disk]]:
+def finish_move_unreported(remote: str = "") -> tuple[MissedMove, dict[str, Disk]]:
     """Only D, E and F have the last write, and they are down. C has missed the move.
 
     Returns backups of A and B from before the move.
     """
-    script = MissedMove("ABCDEFG")
+    script = MissedMove("ABCDEFG", ["ABC" + remote], remote)
     script.behind = ""
     backups = script.make_backups("AB")
     assert script.is_healed()
-    script.stop("C")
+    for name in "C" + remote:
+        script.stop(name)
     script.maps.withholds_moves = True
     script.maps.move(1, "DEF")
     script.maps.do_duties({})
@@ -30,25 +33,87 @@ def finish_move_unreported() -> tuple[MissedMove, dict[str, Disk]]:
     for name in "DEF":
         script.stop(name)
     script.maps.withholds_moves = False
-    script.start("C")
+    for name in "C" + remote:
+        script.start(name)
     return script, backups
 
 
-@pytest.mark.parametrize("cause", ["loss", "abort", "plan"])
+def check_wait_for_new_voters(script: MissedMove) -> None:
+    assert not script.run_ticks(until=lambda: any(map(script.leads, script.processes)))
+    for name in "DEF":
+        script.start(name)
+    script.run_ticks()
+    script.maps.do_duties(reports_of(script.processes))  # a switchover leaves a queued move
+    script.heal_with(b"new")
+
+
+@pytest.mark.parametrize("cause", ["loss", "abort", "plan", "switchover"])
 def test_restored_voters_wait_for_the_nodes_of_a_cancelled_move(cause: str) -> None:
-    script, backups = finish_move_unreported()
+    script, backups = finish_move_unreported("HIJ" if cause == "switchover" else "")
     if cause == "loss":
         script.lose("B")
         del backups["B"]
     elif cause == "abort":
         assert script.maps.apply(CancelMove(1))
-    else:
+    elif cause == "plan":
         script.maps.move(1, "ABG")
         assert script.maps.apply(StartMoves((1,)))
+    else:
+        assert script.maps.apply(SetHome("dc2")) and script.maps.apply(SetCopies("dc1", 0))
     script.restore(backups)
-    assert not script.run_ticks(until=lambda: any(map(script.leads, script.processes)))
+    check_wait_for_new_voters(script)
+
+
+def test_an_uncommitted_configuration_does_not_spare_the_intact_voter_the_wait() -> None:
+    """Only A gets the cancellation in time. The restore takes the number of its entry."""
+    script = MissedMove("ABCDEF")
+    script.behind = ""
+    backups = script.make_backups("BC")
+    script.elect("A")
+    script.isolate("A")
+    script.maps.withholds_moves = True
+    script.maps.move(1, "DEF")
+    script.maps.do_duties({})
+    script.run_ticks("BCDEF", seconds=0.06)
+    script.behind = "BCDEF"
+    assert script.maps.apply(CancelMove(1))
+    script.run_ticks("A", seconds=0.05)
+    assert script.group("A").configuration.number == 1
+    script.stop("A")
+    script.stalled.clear()
+    script.run_ticks()
+    script.write(b"new", need=3)
     for name in "DEF":
+        script.stop(name)
+    script.behind = ""
+    script.maps.withholds_moves = False
+    script.restore(backups)
+    script.start("A")
+    check_wait_for_new_voters(script)
+
+
+def test_a_learner_of_a_cancelled_move_keeps_the_longest_log_after_a_restore() -> None:
+    script = MissedMove("ABCDE")
+    script.behind = ""
+    backups = script.make_backups("AB")
+    assert script.is_healed()
+    script.stop("C")
+    script.stop("E")
+    script.maps.withholds_moves = True
+    script.maps.move(1, "ADE")
+    script.maps.do_duties({})
+    script.run_ticks()
+    script.write(b"new")
+    script.run_ticks()
+    script.stop("D")
+    assert script.maps.apply(CancelMove(1))
+    script.restore(backups)
+    script.disks["D"].epoch = script.maps.newest.epoch
+    for name in "CD":
         script.start(name)
+    script.run_ticks()
+    script.maps.withholds_moves = False
+    script.start("E")
     script.heal_with(b"new")
 
 
@@ -67,6 +132,9 @@ def test_the_partition_continues_when_the_loss_of_these_nodes_is_accepted() -> N
     script, backups = finish_move_unreported()
     assert script.maps.apply(CancelMove(1))
     script.restore(backups)
+    script.run_ticks()
+    warning, *_ = describe_loss(script.maps.newest, "DEF", reports_of(script.processes))
+    assert "1 of 1 partitions may have moved to these nodes" in warning
     script.lose("DEF")
     script.heal_with(b"old")
 
@@ -94,7 +162,7 @@ def test_histories_with_a_restore_after_a_cancelled_move() -> None:
 
 @pytest.mark.slow
 def test_these_histories_fail_if_the_map_forgets_the_move(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(partition_changes, "_with_cancelled_moves", lambda current, _: current)
+    monkeypatch.setattr(partition_changes, "with_cancelled_moves", lambda current, _: current)
     with pytest.raises(AssertionError, match="went back"):
         for seed in range(100):
             run_seed(seed, has_cancelled_moves=True)

@@ -127,8 +127,9 @@ def test_a_dead_node_of_a_cancelled_move_does_not_count_as_empty() -> None:
         with cluster_server(cluster) as server, Connection(server.address) as connection:
             line = drain_line(Cluster(connection), D, is_self=False)
         assert line.data["may_be_switched_off"] == is_empty
-        warning = f"may have the newest keys of the slots {partition.slots}"
-        assert any(warning in text for text in troubles(cluster)) != is_empty
+        assert not any("cancelled" in text for text in troubles(cluster))
+        warning = "db3 (127.0.0.1:17404) may have the newest keys of 1 unserved partitions"
+        assert any(warning in it for it in troubles(fake_cluster(current, B, C, D))) != is_empty
 
 
 @pytest.mark.parametrize("waiting", [(), ("--wait",)])
