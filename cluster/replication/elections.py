@@ -55,8 +55,8 @@ def _may_campaign(state: NodeState, group: Group) -> bool:
     if group.target.is_frozen:
         return False
     if group.is_void:
-        # After a restore, all logs may be from before the failover. A later log has a higher
-        # term, and the vote of its node is needed.
+        # After a restore, all logs may be from before the failover. All members must vote,
+        # and one with a later log refuses.
         is_restored = group.has_restored_voter and group.target.has_lost_majority
         return group.is_source or (is_restored and state.name in group.members)
     if group.end > (log.last_term, log.last):
@@ -88,7 +88,7 @@ def _next_term(state: NodeState, group: Group) -> int:
     group skips many terms. The number is random, because it may have missed an earlier jump, too.
     """
     distant = (group.log.last_term or _inherited_term(state, group)) + _TERMS_SKIPPED_MIN
-    if group.quorum.has_lost_majority and group.term < distant < _JUMPS_END:
+    if group.has_lost_majority and group.term < distant < _JUMPS_END:
         return distant + state.random.randrange(3 * _TERMS_SKIPPED_MIN)
     return group.term + 1
 
@@ -137,6 +137,7 @@ def _ask(
             is_hand_over,
             configuration=group.newest_configuration,
             set_backs=state.set_backs_of(name),
+            is_void=group.is_void,
         )
         if is_pre_vote:
             link.messages.append(request)
@@ -164,6 +165,8 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
     is_granted = (request.last_term, request.last) >= group.end
     if request.last_term == 0 < request.last and has_later_records(state, group, request.last):
         is_granted = False  # the candidate has a remainder, and this node will get a better copy
+    if request.is_void and not group.is_void and group.log.last_term:
+        is_granted = False  # the former home may have had higher terms than the failover
     if request.is_pre_vote:
         if is_granted:
             if group.role is Role.PRE_CANDIDATE and _outranks(state, group, link.peer, request):
@@ -292,9 +295,7 @@ def has_won(group: Group) -> bool:
     the remaining voters lack, including their own promotion.
     """
     votes, target = group.votes, group.target
-    # An uncommitted entry can have the number that a restore has given to the map's configuration.
-    is_lost = target.has_lost_majority and group.configuration.number <= target.configuration
-    if (is_lost or group.quorum.has_lost_majority) and not votes.keys() >= set(group.members):
+    if group.has_lost_majority and not votes.keys() >= set(group.members):
         return False
     # An older copy of a directory may have lost the entries that added the map's voters. Or it has
     # lost entries after an unreported move, of which one of the map's voters has the last copy.

@@ -179,6 +179,16 @@ class Group:
         return self.configuration.number < self.target.configuration
 
     @property
+    def has_lost_majority(self) -> bool:
+        """Whether the log's voters have lost their majority, or those of a map that is as new.
+
+        An uncommitted entry can have the same number as the configuration that a restore has made.
+        """
+        target = self.target
+        is_lost = target.has_lost_majority and self.configuration.number <= target.configuration
+        return is_lost or self.quorum.has_lost_majority
+
+    @property
     def has_restored_voter(self) -> bool:
         """Whether a voter in the log or the map was once restored from an older copy."""
         target = self.target

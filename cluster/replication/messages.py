@@ -65,6 +65,8 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False)
     """The sender's `Group.newest_configuration`. None from earlier builds."""
     set_backs: Number = 0
     """How often the receiver was restored, according to the sender's map."""
+    is_void: bool = False
+    """The sender's log is from before the group's last failover."""
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):

@@ -68,7 +68,7 @@ def append_tick(state: NodeState, writes: Sequence[Write]) -> StorageError | Non
                 require_fsync(state, group)
         elected, state.elected = state.elected, {}
         for group in elected:
-            if group.is_source or group.quorum.has_lost_majority:
+            if group.is_source or group.has_lost_majority:
                 _shed(state, group)
     return None
 

@@ -92,6 +92,42 @@ def test_an_uncommitted_configuration_does_not_spare_the_intact_voter_the_wait()
     check_wait_for_new_voters(script)
 
 
+def test_a_voter_with_an_uncommitted_configuration_does_not_repeat_a_missed_split() -> None:
+    """The restore takes the number of A's entry. Only D keeps the last write of the new part."""
+    script = MissedMove("ABCD")
+    script.behind = ""
+    backups = script.make_backups("BC")
+    script.elect("A")
+    script.run_ticks(seconds=0.2)
+    script.maps.move(1, "AB")
+    script.maps.do_duties({})
+    assert script.run_ticks("A", until=lambda: script.group("A").configuration.number == 1)
+    script.isolate("A")
+    script.drop_messages("A")
+    assert script.maps.apply(CancelMove(1))
+    script.run_ticks("A", seconds=0.02)
+    script.stop("A")
+    script.stalled.clear()
+    script.run_ticks()
+    script.maps.split(1)
+    script.run_ticks()
+    script.maps.move(2, "DBC")
+    script.maps.do_duties({})
+    script.run_ticks()
+    script.write(b"new", group=2, need=3)
+    for _ in range(4):  # a repeated split would inherit a higher term than D has
+        script.stop(leader := script.leader())
+        script.start(leader)
+        script.run_ticks()
+    script.stop("D")
+    script.restore(backups)
+    script.start("A")
+    script.run_ticks(seconds=5)
+    script.start("D")
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2) == 3 * [{b"k": b"new"}]
+
+
 def test_a_learner_of_a_cancelled_move_keeps_the_longest_log_after_a_restore() -> None:
     script = MissedMove("ABCDE")
     script.behind = ""

@@ -252,6 +252,38 @@ def test_all_voters_may_be_restored_to_a_time_before_their_failover(remote: str)
     script.heal_with(b"old")
 
 
+def test_a_log_from_before_a_failover_does_not_replace_a_later_one_with_a_lower_term() -> None:
+    """G's last backup has terms that no node had during the failover. H stays intact."""
+    script = MissedMove("ABC", ["ABCFGH"], remote="FGH")
+    script.behind = ""
+    assert script.is_healed()
+    first = script.make_backups("FG")
+    assert script.is_healed()
+    script.stop("F")
+    script.stop("H")
+    for _ in range(3):
+        script.stop(leader := script.leader())
+        script.run_ticks()
+        script.start(leader)
+        script.run_ticks()
+    second = script.make_backups("G")
+    for name in "ABC":
+        script.stop(name)
+    script.start("F")
+    script.start("H")
+    script.restore({"G": first["G"]})
+    script.lose("ABC")
+    script.run_ticks(seconds=0.5)
+    assert script.maps.do_duties(reports_of(script.processes))
+    assert script.is_healed()
+    script.write(b"new", need=3)
+    script.restore({"F": first["F"], **second})
+    assert script.group("G").log.last_term > script.group("H").log.last_term
+    assert not script.run_ticks(until=lambda: script.leads("G"), seconds=5)
+    script.lose("G")
+    script.heal_with(b"new")
+
+
 def test_the_source_of_a_failover_may_be_accepted_before_it_leads() -> None:
     script = MissedMove("ABC", ["ABCF"], remote="F")
     script.behind = ""
