@@ -665,6 +665,7 @@ class Node:
     def reset_statistics(self) -> None:
         for runnable in self.runnables.by_full_name.values():
             runnable.reset()
+        self.accounting.touched.clear()  # these commands now have no calls in this tick
         self.accounting.total_calls = 0
         self.accounting.errors_by_code.clear()
         self.registry.accepted_count = self.registry.rejected_count = 0

@@ -185,6 +185,15 @@ def test_statistics_are_reset() -> None:
     assert b"expire_cycle_cpu_milliseconds:0\r" in server.ask(client, "INFO stats")
 
 
+@pytest.mark.parametrize("later", [0, 1])
+def test_statistics_may_be_reset_in_the_tick_of_other_commands(later: int) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    replies = server.ask(client, "GET a", "CONFIG RESETSTAT", *later * ["GET a"])
+    assert replies == b"$-1\r\n+OK\r\n" + later * b"$-1\r\n"
+    assert server.node.statistics().commands_processed == 1 + later
+
+
 async def test_draining(autojump_clock: object) -> None:
     """Clients get their pending replies and are closed. No further command runs."""
     server = SimulatedServer(appendfsync=AppendFsync.ALWAYS).open()
