@@ -180,7 +180,7 @@ class Group:
 
     @property
     def has_lost_majority(self) -> bool:
-        """Whether the log's voters have lost their majority, or those of a map that is as new.
+        """Whether the majority is lost in the log, or in a map that is at least as new.
 
         An uncommitted entry can have the same number as the configuration that a restore has made.
         """
