@@ -114,7 +114,7 @@ _SECRET_PARAMETERS: Final = frozenset(
 _MIGRATE_OPTIONS: Final = frozenset({b"COPY", b"REPLACE", b"KEYS", *CREDENTIALS})
 #: Commands that have another command among their arguments, with the subcommands that do.
 _OUTER_COMMANDS: Final = {b"COMMAND": (b"GETKEYS", b"GETKEYSANDFLAGS"), b"ACL": (b"DRYRUN",)}
-_SECRET_COMMANDS: Final = frozenset({b"ACL", b"AUTH", b"CONFIG", b"HELLO", b"MIGRATE"})
+_COMMANDS_WITH_SECRETS: Final = frozenset({b"ACL", b"AUTH", b"CONFIG", b"HELLO", b"MIGRATE"})
 
 
 def redacted(arguments: list[bytes], original_name: Callable[[bytes], bytes]) -> list[bytes]:
@@ -130,7 +130,7 @@ def redacted(arguments: list[bytes], original_name: Callable[[bytes], bytes]) ->
     if subcommands and len(arguments) > 2 and arguments[1].upper() in subcommands:
         # If an argument is missing or extra, the inner command can begin at any position.
         for at in range(2, len(arguments)):
-            if original_name(arguments[at]) in _SECRET_COMMANDS:
+            if original_name(arguments[at]) in _COMMANDS_WITH_SECRETS:
                 return _only_first(at + 1, arguments)
     return _without_secrets(name, arguments)
 
