@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from meridian_resp.config import parameters
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.session.outcomes import CREDENTIALS, migrate_options
 
@@ -183,9 +184,13 @@ def _without_credentials(arguments: list[bytes]) -> list[bytes]:
 
 
 def _without_secret_values(arguments: list[bytes]) -> list[bytes]:
-    """Removes the values of secret options from CONFIG SET."""
+    """Removes the values of secret options from CONFIG SET, up to the name of the next option.
+
+    An earlier option may lack its value, and an unquoted password may have several words.
+    """
     shown = list(arguments)
-    for at in range(3, len(shown)):  # an earlier option may lack its value
-        if arguments[at - 1].lower() in _SECRET_PARAMETERS:
+    for at in range(3, len(shown)):
+        continues = shown[at - 1] is REDACTED and not parameters.find(shown[at].decode("latin-1"))
+        if continues or arguments[at - 1].lower() in _SECRET_PARAMETERS:
             shown[at] = REDACTED
     return shown

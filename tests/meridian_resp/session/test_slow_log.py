@@ -99,6 +99,11 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
         ("CONFIG SET hz 10 MasterAuth x", "CONFIG SET hz 10 MasterAuth (redacted)"),
         ("config set primaryauth x", "config set primaryauth (redacted)"),
         ("config set hz requirepass x", "config set hz requirepass (redacted)"),
+        ("config set requirepass x y", "config set requirepass (redacted) (redacted)"),
+        (
+            "config set requirepass x y z hz 10",
+            "config set requirepass (redacted) (redacted) (redacted) hz 10",
+        ),
         ("config get requirepass", "config get requirepass"),
         ("config set cluster-secret x", "config set cluster-secret (redacted)"),
         ("consistency quorom auth a b", "consistency quorom auth (redacted) (redacted)"),
