@@ -29,6 +29,7 @@ SLEEPS: Mapping[str, str] = {
     "tests/harness/mixed_clients.py": "waits in virtual time",
     "tests/sim/caching_clients.py": "waits in virtual time",
     "tests/sim/collection_client.py": "waits in virtual time",
+    "tests/sim/command_simulation.py": "waits in virtual time",
     "tests/sim/datacenter_servers.py": "waits in virtual time",
     "tests/meridian_resp/routing/test_datacenters.py": "its fixture waits in virtual time",
     "tests/sim/search_simulation.py": "waits in virtual time",
