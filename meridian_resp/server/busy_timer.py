@@ -5,6 +5,9 @@ execute, encode, append and apply it. A signal interrupts them all, at no cost p
 
 The handler does nothing unless the main thread has used CPU time. So a node that waits for a
 broken disk stays silent, and is replaced. A long call of C code usually delays the handler.
+
+The timer also counts CPU time in the kernel. Copies of a large log entry spend nearly all their
+time there, in page faults and system calls.
 """
 
 from __future__ import annotations
@@ -60,8 +63,8 @@ class BusyTimer:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Enables the timer. Only for the main thread, and for one timer per process."""
-        signal.signal(signal.SIGVTALRM, self._interrupt)
-        signal.siginterrupt(signal.SIGVTALRM, False)
+        signal.signal(signal.SIGPROF, self._interrupt)
+        signal.siginterrupt(signal.SIGPROF, False)
         self._reset_at = -math.inf
         try:
             self.reset(self._monotonic())
@@ -69,13 +72,13 @@ class BusyTimer:
         finally:
             # The handler stays, because a pending signal would otherwise end the process.
             self._reset_at = math.inf
-            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            signal.setitimer(signal.ITIMER_PROF, 0)
 
     def reset(self, now: float) -> None:
         """Must be called in each tick. Short ticks then get no signals, which would wake Trio."""
         if now >= self._reset_at + _RESET_AFTER_S:
             self._reset_at = now
-            signal.setitimer(signal.ITIMER_VIRTUAL, _INTERVAL_S, _INTERVAL_S)
+            signal.setitimer(signal.ITIMER_PROF, _INTERVAL_S, _INTERVAL_S)
 
     def _interrupt(self, number: int, frame: FrameType | None) -> None:
         before_s, self._used_s = self._used_s, self._thread_time()
