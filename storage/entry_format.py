@@ -23,7 +23,7 @@ from storage.errors import CorruptionError, FormatVersionError
 from storage.keys import SLOT_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 FORMAT = 2
 FORMAT_BYTE = bytes((FORMAT,))
@@ -42,6 +42,8 @@ _unpack_effect = _EFFECT.unpack_from
 _unpack_effect_and_slot = struct.Struct(">IIH").unpack_from
 _KEY_BYTES_MIN = 8  # slot, keyspace id, terminator
 _RECORD_BYTES_MIN = 9  # flags, version
+#: `bytes.join` allocates 80 bytes per part, and a node sends no keepalives during the call.
+_JOINED_PARTS_MAX = 100_000
 
 
 class EntryKind(enum.IntEnum):
@@ -114,9 +116,16 @@ def encode_effects(
     parts.append(_NUMBER.pack(len(effects)))
     for key, value in effects:
         parts += (_pack_effect(len(key), len(value)), key, value)
+    if len(parts) > _JOINED_PARTS_MAX:
+        parts = [b"", *_join_in_steps(parts)]
     length = HEADER_BYTES + sum(map(len, parts))
     parts[0] = HEADER.pack(length, 0, group, term, index, version)
     return b"".join(parts)
+
+
+def _join_in_steps(parts: list[bytes]) -> Iterator[bytes]:
+    for start in range(0, len(parts), _JOINED_PARTS_MAX):
+        yield b"".join(parts[start : start + _JOINED_PARTS_MAX])
 
 
 def encode_empty(group: int, term: int, index: int, version: int) -> bytes:

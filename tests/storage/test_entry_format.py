@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -47,6 +49,21 @@ def test_entries_are_read_as_written(
         assert decode_counts(entry) == counts
         header = decode_header(entry)
         assert (header.group, header.term, header.index, header.version) == (3, 4, 5, 6)
+
+
+def test_many_effects_are_not_joined_in_one_call() -> None:
+    """That call would allocate 240 bytes per effect, and delay keepalives."""
+    effects = [(b"%d" % number, b"v") for number in range(120_000)]
+    counts = [KeyCounts(1, 2, 3)]
+    tracemalloc.start()
+    try:
+        entry = encode_effects(3, 4, 5, 6, effects, counts)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 240 * len(effects)
+    assert decode_payload(encode_payload([entry])) == [entry]
+    assert (decode_effects(entry), decode_counts(entry)) == (effects, counts)
 
 
 @given(EFFECTS, COUNTS, st.data())
