@@ -14,6 +14,7 @@ replies of redis-server 7.0.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Final, Union
 
 from meridian_resp.protocol.numbers import format_double
@@ -29,6 +30,8 @@ MINUS_ONE: Final = b":-1\r\n"
 MINUS_TWO: Final = b":-2\r\n"
 #: The first lines of short bulk strings, by length.
 _BULK_HEADS: Final = [b"$%d" % length for length in range(1024)]
+#: `bytes.join` allocates 80 bytes per part, and a node sends no keepalives during the call.
+_JOINED_BULKS_MAX: Final = 50_000
 
 
 class NullArray:
@@ -195,13 +198,23 @@ def bulks(values: Iterable[bytes]) -> bytes:
 
 def joined_bulks(values: Collection[bytes]) -> bytes:
     """Encodes bulk strings without an array header, in 40 % of the time of calls to `bulk`."""
-    lines = [b""] * (2 * len(values) + 1)
+    count = len(values)
+    if count > _JOINED_BULKS_MAX:
+        return _joined_in_steps(values)
+    lines = [b""] * (2 * count + 1)
     try:
         lines[:-1:2] = [_BULK_HEADS[len(value)] for value in values]
     except IndexError:
         lines[:-1:2] = [b"$%d" % len(value) for value in values]
     lines[1::2] = values
     return b"\r\n".join(lines)
+
+
+def _joined_in_steps(values: Iterable[bytes]) -> bytes:
+    rest, pieces = iter(values), []
+    while part := list(islice(rest, _JOINED_BULKS_MAX)):
+        pieces.append(joined_bulks(part))
+    return b"".join(pieces)
 
 
 def encode(reply: Reply, protocol: int) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Collection
 
 import hiredis
@@ -119,3 +120,16 @@ def test_a_set_of_bulk_strings_is_a_set(members: Collection[bytes]) -> None:
     general = SetReply([bulk(member) for member in members])
     for protocol in (2, 3):
         assert encode(BulkSet(members), protocol) == encode(general, protocol)
+
+
+def test_many_bulk_strings_are_not_joined_in_one_call() -> None:
+    """That call would allocate 160 bytes per string, and delay keepalives."""
+    members = dict.fromkeys([b"%d" % number for number in range(120_000)])
+    tracemalloc.start()
+    try:
+        reply = BulkSet(members)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 160 * len(members)
+    assert encode(reply, 2) == array(map(bulk, members))
