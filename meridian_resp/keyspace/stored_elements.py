@@ -46,6 +46,9 @@ _SINGLE_INSERTIONS_MAX: Final = 64
 _RESTARTS_MAX: Final = 3
 #: `keep_sorted` sorts the memtables again after this many changes.
 _UNSORTED_MAX: Final = 250
+#: Slices of that sorting between two ticks. A scan sorts the rest in one call, which is much
+#: faster than slices, because lists and streams write their changes in order.
+_CATCH_UP_SLICES_MAX: Final = 40
 #: Enough for two million elements. After an eviction, `sorting` no longer sees the writes.
 _SORTING_SLICES_MAX: Final = 8000
 _ELEMENT: Final = int(RecordType.ELEMENT)
@@ -153,7 +156,8 @@ class StoredElements:
         if self._unsorted is not None:
             self._unsorted += sum([len(changes) for index, changes in logged if index <= applied])
             if self._unsorted > _UNSORTED_MAX:
-                finish(self.keep_sorted())
+                for _ in islice(self.keep_sorted(), _CATCH_UP_SLICES_MAX):
+                    pass
         if logged and logged[-1][0] <= applied and not self._unwritten:
             logged.clear()
             overlay.clear()

@@ -281,6 +281,32 @@ def test_a_read_does_not_sort_many_new_elements_at_once(
     assert not reply.startswith(b"-") and max(sorted_at_once) < 500
 
 
+@pytest.mark.parametrize("command", ["DESTROY big g", "DELCONSUMER big g c"])
+def test_a_tick_does_not_sort_all_tombstones_of_a_large_group(
+    server: Server, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    server.reply(*[f"XADD big {number} f v" for number in range(1, 1001)])
+    server.reply("XGROUP CREATE big g 0", "XREADGROUP GROUP g c STREAMS big >")
+    server = cold(server)
+    assert server.reply("XPENDING big g")[0] == 1000 and not is_whole(server, "big")
+    steps, sort_step = [], key_order.KeyOrder.sort_step
+
+    def note(order: key_order.KeyOrder, owner: bytes) -> bool:
+        steps.append(owner)
+        return sort_step(order, owner)
+
+    server.reply("XADD big 1001 f v")
+    with monkeypatch.context() as during:
+        during.setattr(key_order, "STEP_KEYS", 2)
+        during.setattr(key_order.KeyOrder, "sort_step", note)
+        server.reply(f"XGROUP {command}")
+    assert len(steps) < 200
+    for one in (server, server.restarted()):
+        assert one.reply("XRANGE big 1001 +") == [["1001-0", ["f", "v"]]]
+        assert one.reply("XGROUP CREATE big g 0", "XPENDING big g")[0] == 0
+        assert one.reply("COPY big copy") == 1  # a load compares the records with their summary
+
+
 def test_writers_do_not_restart_a_load(server: Server, loads: list[type[Collection]]) -> None:
     server.reply("HSET h first v")
     assert server.begin(server.slow, "HKEYS h") == []
