@@ -544,6 +544,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Meridian has other data structures, and does not answer OK to a command without effect.",
     ),
     KnownDifference(
+        "debug-in-scripts",
+        "DEBUG SET-DISABLE-DENY-SCRIPTS 1",
+        "scripts may call every command",
+        "scripts may call DEBUG, but no other command that is refused to them",
+        "Commands such as EVAL, SCRIPT FLUSH and WATCH cannot run inside a script.",
+    ),
+    KnownDifference(
         "data-directory",
         "CONFIG SET dir",
         "changes where dumps are written",

@@ -126,8 +126,8 @@ class Run:
 class Caller(Protocol):
     """Executes the commands of scripts, and serves other clients while a long one runs."""
 
-    #: Scripts may call every command.
-    allows_all: bool
+    #: Scripts may call DEBUG.
+    allows_debug: bool
 
     def begin(self, run: Run) -> None:
         """Must be called before a script, which runs for the current client.
@@ -446,8 +446,8 @@ class Scripts:
         logger.warning("A client kills the script %s", self.running.script.name)
         self.running.end = KILLED
 
-    def allow_all(self, is_allowed: bool) -> None:
-        self._caller.allows_all = is_allowed
+    def allow_debug(self, is_allowed: bool) -> None:
+        self._caller.allows_debug = is_allowed
 
     def abandon(self) -> None:
         self._is_stop_wanted = True

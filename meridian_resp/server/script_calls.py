@@ -80,7 +80,7 @@ class ScriptCalls:
         #: The part of them that the user of the running script may call with any arguments. Empty
         #: for a tracking client, whose reads must be recorded.
         self._unchecked: dict[bytes, Runnable] = {}
-        self.allows_all = False
+        self.allows_debug = False
         self._client: Session
         self._run: Run
         self._was_in_transaction = False
@@ -210,7 +210,7 @@ class ScriptCalls:
         if not runnable.least <= len(arguments) <= runnable.most:
             return WRONG_ARGUMENTS
         flags = runnable.spec.flags
-        if Flag.NOSCRIPT in flags and not self.allows_all:
+        if Flag.NOSCRIPT in flags and not (self.allows_debug and runnable.name == "debug"):
             return NOT_ALLOWED
         run, permissions = self._run, self._session.permissions
         if permissions and (denial := find_denial(permissions, runnable.spec, arguments)):

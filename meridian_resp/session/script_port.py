@@ -50,8 +50,8 @@ class ScriptPort(Protocol):
     def kill(self, *, is_function: bool) -> None:
         """Ends the running script or function, unless it has written data."""
 
-    def allow_all(self, is_allowed: bool) -> None:
-        """Lets scripts call every command (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
+    def allow_debug(self, is_allowed: bool) -> None:
+        """Lets scripts call DEBUG (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
 
     def abandon(self) -> None:
         """Ends the running script for a stop. Undoes its writes and those of its transaction.

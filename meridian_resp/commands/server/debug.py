@@ -96,7 +96,7 @@ HELP = (
     ),
     (
         "SET-DISABLE-DENY-SCRIPTS <0|1>",
-        "With 1, scripts may call commands that are otherwise refused to them.",
+        "With 1, scripts may call DEBUG.",
     ),
     ("SLEEP <seconds>", "Block the server for this many seconds, such as 0.5."),
 )
@@ -174,7 +174,7 @@ def _set_active_expire(context: Context, arguments: list[bytes]) -> Outcome:
 
 
 def _set_disable_deny_scripts(context: Context, arguments: list[bytes]) -> Outcome:
-    context.server.scripts.allow_all((parse_int64(arguments[2]) or 0) != 0)
+    context.server.scripts.allow_debug((parse_int64(arguments[2]) or 0) != 0)
     return OK
 
 

@@ -13,6 +13,7 @@ from meridian_resp.config.choices import Permission
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import encode
 from tests.harness.fake_server import ServerRunner
+from tests.harness.simulated_server import SimulatedServer, request
 
 NOT_ALLOWED = (
     b'-ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you '
@@ -195,3 +196,16 @@ def test_push_exists_in_resp3_only() -> None:
 
 def test_other_types_are_unknown() -> None:
     assert example_reply("foo", 3) is None
+
+
+@pytest.mark.parametrize("call", ["'script', 'flush'", "'eval', 'return 1', 0", "'watch', 'k'"])
+def test_scripts_that_may_call_debug_get_no_other_refused_command(call: str) -> None:
+    server = SimulatedServer(enable_debug_command=Permission.YES).open()
+    client = server.connect()
+    assert server.ask(client, "DEBUG SET-DISABLE-DENY-SCRIPTS 1") == b"+OK\r\n"
+    assert server.ask(client, request("EVAL", "return redis.call('debug', 'sleep', 0)", 0)) == (
+        b"+OK\r\n"
+    )
+    reply = server.ask(client, request("EVAL", f"return redis.pcall({call})", 0))
+    assert reply == b"-ERR This Redis command is not allowed from script\r\n"
+    assert not server.node.is_in_transaction
