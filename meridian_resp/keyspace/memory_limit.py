@@ -224,7 +224,8 @@ class MemoryLimit:
         if policy is EvictionPolicy.NOEVICTION:
             return iter(())
         if policy in _ALL_KEYS:
-            return self._unused(only_expiring=False)
+            # A limit below the size of one key is exceeded even when the cache is empty.
+            return self._unused(only_expiring=False) if self._used_bytes > 0 else iter(())
         databases = self._state.databases
         keys = sum([database.count for database in databases])
         expiring = sum([database.expiring for database in databases])

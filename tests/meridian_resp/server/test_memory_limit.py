@@ -587,3 +587,13 @@ def test_a_script_that_is_undone_evicts_nothing() -> None:
     assert b"was undone" in server.ask(client, request("EVAL", script, 0))
     assert b"evicted_keys:0\r\n" in server.ask(client, "INFO stats")
     assert server.ask(watcher, "MULTI", "EXEC") == b"+OK\r\n*0\r\n"
+
+
+def test_an_empty_cache_is_not_searched_for_keys_to_evict() -> None:
+    """No key fits into this limit. A search in each tick would visit all shards twice."""
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, "SET key 1", "CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru")
+    with patch.object(memory_limit.MemoryLimit, "_unused", side_effect=AssertionError):
+        assert server.ask(client, "DBSIZE") == b":0\r\n"
+        assert server.ask(client, "SET key 1") == OOM
