@@ -148,7 +148,14 @@ _UNCOUNTED_OPENINGS = (
     "SYNC",
 )
 _WHOLE_CALLS = {
-    "debug": ("RELOAD", "DIGEST", "SET-ACTIVE-EXPIRE 0", "SET-ACTIVE-EXPIRE 1", "OBJECT {b}hash1"),
+    "debug": (
+        "RELOAD",
+        "DIGEST",
+        "OBJECT {b}hash1",
+        "SET-ACTIVE-EXPIRE 0",
+        "SET-ACTIVE-EXPIRE 1",
+        "SET-DISABLE-DENY-SCRIPTS 1",
+    ),
     "replconf": ("ACK 0", "ACK 99999", "GETACK *", "listening-port 1", "capa eof", "rdb-only 1"),
     "ft.create": (
         "index SCHEMA a NUMERIC SORTABLE b TAG c TEXT",
