@@ -184,13 +184,14 @@ def _without_credentials(arguments: list[bytes]) -> list[bytes]:
 
 
 def _without_secret_values(arguments: list[bytes]) -> list[bytes]:
-    """Removes the values of secret options from CONFIG SET, up to the name of the next option.
+    """Removes the values of secret options from CONFIG SET; if it is malformed, all that follows.
 
     An earlier option may lack its value, and an unquoted password may have several words.
     """
-    shown = list(arguments)
-    for at in range(3, len(shown)):
-        continues = shown[at - 1] is REDACTED and not parameters.find(shown[at].decode("latin-1"))
-        if continues or arguments[at - 1].lower() in _SECRET_PARAMETERS:
-            shown[at] = REDACTED
-    return shown
+    secret = [at for at, word in enumerate(arguments, 1) if word.lower() in _SECRET_PARAMETERS]
+    if secret and (
+        len(arguments) % 2
+        or not all(parameters.find(name.decode("latin-1")) for name in arguments[2::2])
+    ):
+        return _only_first(secret[0], arguments)
+    return [REDACTED if at in secret else word for at, word in enumerate(arguments)]

@@ -100,9 +100,10 @@ def test_an_entry_is_always_small(arguments: list[bytes]) -> None:
         ("config set primaryauth x", "config set primaryauth (redacted)"),
         ("config set hz requirepass x", "config set hz requirepass (redacted)"),
         ("config set requirepass x y", "config set requirepass (redacted) (redacted)"),
+        ("config set requirepass x y z", "config set requirepass" + 3 * " (redacted)"),
         (
-            "config set requirepass x y z hz 10",
-            "config set requirepass (redacted) (redacted) (redacted) hz 10",
+            "config set requirepass any port in a storm",
+            "config set requirepass" + 5 * " (redacted)",
         ),
         ("config get requirepass", "config get requirepass"),
         ("config set cluster-secret x", "config set cluster-secret (redacted)"),
