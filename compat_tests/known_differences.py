@@ -547,7 +547,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "debug-in-scripts",
         "DEBUG SET-DISABLE-DENY-SCRIPTS 1",
         "scripts may call every command",
-        "scripts may call DEBUG, but no other command that is refused to them",
+        "scripts may also call DEBUG; other commands stay refused",
         "Commands such as EVAL, SCRIPT FLUSH and WATCH cannot run inside a script.",
     ),
     KnownDifference(
