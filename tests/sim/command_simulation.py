@@ -5,7 +5,8 @@ commands with administrative ones, on a single server or with `--cluster` on fou
 must hold for any commands:
 
 * No task fails, and no command has an internal error.
-* Each request gets exactly one well-formed reply.
+* Each request gets exactly one well-formed reply, unless its connection is closed for a known
+  reason. The clients that subscribe, monitor, replicate or turn replies off are not checked.
 * Nothing is left of a client after it has disconnected.
 * The data is the same after kill -9. In a cluster, all copies have the same records.
 """
@@ -36,6 +37,8 @@ from cluster.metadata.rejection import CommandRejected
 from meridian_resp.config.choices import AppendFsync, Permission
 from meridian_resp.scripting.scripts import Scripts
 from meridian_resp.server.node import Node
+from meridian_resp.server.sessions import Sessions
+from meridian_resp.session.session import Session
 from tests.harness.collection_model import use_small_limits
 from tests.harness.failing_files import FailWhile
 from tests.harness.joined_servers import joined
@@ -61,6 +64,12 @@ _USUAL = (
 _PER_CLIENT = (
     "blocked_clients", "tracking_clients", "pubsub_channels", "pubsub_patterns",
     "pubsubshard_channels",
+)  # fmt: skip
+#: Why a server may close a connection; the beginnings of `Session.close_reason`.
+_CLOSE_REASONS = (
+    "client closed connection", "read failed", "write failed", "closed by", "idle for",
+    "output above", "the log failed", "a write failed", "server is stopping",
+    "Protocol error: unauthenticated",
 )  # fmt: skip
 #: How to read a value of each type.
 _READS = {
@@ -126,7 +135,7 @@ class Clients:
         self.counts: Counter[str] = Counter()
 
     async def run(self) -> None:
-        """Returns when all requests are answered, and the servers have their usual settings."""
+        """Returns when all clients have got their replies and left."""
         until_s = trio.current_time() + _DURATION_S
         async with trio.open_nursery() as background:
             background.start_soon(self._release, until_s)
@@ -199,7 +208,7 @@ class Clients:
 
 
 async def _reset(server: SimulatedServer) -> Connection:
-    """Undoes the changes of settings and checks that all clients are gone; returns a new one."""
+    """Undoes the settings that would disturb the checks; returns a connection for them."""
     server.node.unpause()
     await trio.sleep(0.5)
     connection = Connection(server)
@@ -228,7 +237,8 @@ async def _contents(connection: Connection, databases: int) -> dict[Any, Any]:
     found: dict[Any, Any] = {"functions": await ask("FUNCTION", "LIST", "WITHCODE")}
     for index in await ask("FT._LIST"):
         await trio.sleep(1)  # after a restart, the index is built again
-        found[index] = await ask("FT.SEARCH", index, "*", "LIMIT", 0, 0)
+        _, *keys = await ask("FT.SEARCH", index, "*", "NOCONTENT", "LIMIT", 0, 100)
+        found[index] = sorted(keys)
     for database in range(databases):
         await ask("SELECT", database)
         for key in await ask("KEYS", "*"):
@@ -248,6 +258,10 @@ def _compare(before: dict[Any, Any], after: dict[Any, Any]) -> None:
     for key in {*before, *after}:
         old, new = before.get(key), after.get(key)
         assert old == new, f"{key} was {old} before the restart, and is now {new}"
+
+
+def _count_keys(contents: dict[Any, Any]) -> Counter[str]:
+    return Counter(keys=sum(isinstance(name, tuple) for name in contents))
 
 
 def _stop_wall_clock(server: SimulatedServer) -> AbstractContextManager[object]:
@@ -281,7 +295,7 @@ async def _run_single(random: Random, trace: Trace, options: dict[str, Any]) -> 
             before = await _contents(connection, _DATABASES)
             async with serving(files=files, **options) as restarted:
                 _compare(before, await _contents(Connection(restarted), _DATABASES))
-    return clients.counts + Counter(keys=len(before) - 1)
+    return clients.counts + _count_keys(before)
 
 
 class _CommandWorld(World):
@@ -335,7 +349,7 @@ class _CommandWorld(World):
                 await servers.start(number, is_confirmed=False)
             await self._settle(with_leaders=True)
             _compare(before, await _contents(Connection(servers[1]), 1))
-        self.counts["keys"] += len(before) - 1
+        self.counts += _count_keys(before)
 
 
 async def _run_cluster(random: Random, trace: Trace, options: dict[str, Any]) -> Counter[str]:
@@ -346,7 +360,7 @@ async def _run_cluster(random: Random, trace: Trace, options: dict[str, Any]) ->
 
 
 def _prepare(monkeypatch: pytest.MonkeyPatch, seed: int, faults: list[BaseException]) -> None:
-    """Chooses the size limits, avoids threads, and collects unexpected exceptions in `faults`."""
+    """Chooses the size limits, avoids threads, and checks for faults and closed connections."""
 
     async def compute(self: Node, work: Callable[[], object]) -> object:
         await trio.sleep(_POLL_S)
@@ -363,6 +377,12 @@ def _prepare(monkeypatch: pytest.MonkeyPatch, seed: int, faults: list[BaseExcept
             self.running.serve_at_s = 0
         return interrupt(self)
 
+    def check_and_remove(self: Sessions, session: Session, remove: Any = Sessions.remove) -> None:
+        is_known = session.replica is not None or session.close_reason.startswith(_CLOSE_REASONS)
+        assert is_known, f"a connection was closed: {session.close_reason}"
+        remove(self, session)
+
+    monkeypatch.setattr(Sessions, "remove", check_and_remove)
     monkeypatch.setattr(Node, "compute", compute)
     monkeypatch.setattr(Scripts, "interrupt", interrupt_when_due)  # no time passes in a script
     monkeypatch.setattr("meridian_resp.server.faults._abort", abort)

@@ -1,4 +1,4 @@
-"""Random calls of all commands, generated from the argument trees of the command table.
+"""Random calls of nearly all commands, generated from the argument trees of the command table.
 
 Most calls are valid, and use few keys and names, so that they depend on each other. Each generator
 uses only a random part of the commands, so that rare pairs meet often ("swarm testing", Groce et
@@ -301,9 +301,7 @@ class RandomCommands:
         if spec.group is Group.BITMAP and name in ("bit", "value", "offset"):
             return random.choice((0, 1, 9, 500, 9000) if name == "offset" else (0, 1))
         if name in _VALUES:
-            return random.choice(_VALUES[name]).replace(
-                "_", " " if name in ("rule", "query") else "_"
-            )
+            return random.choice(_VALUES[name])
         if argument.type == "unix-time":
             when_ms = self._now_ms() + random.choice((-5, 5, 200, 2000, 10**9))
             return when_ms if "milliseconds" in name else when_ms // 1000

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from meridian_resp.keyspace.numbered import NumberedDatabases
+from meridian_resp.server.blocked_clients import BlockedCommand
 from meridian_resp.server.dispatch import Dispatcher
 from meridian_resp.server.node import Node
 from meridian_resp.session.pubsub import PubSub
@@ -16,19 +17,22 @@ from tests.sim.command_simulation import run_seed
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", range(effort(6, 300)))
-def test_a_server_survives_any_commands(seed: int) -> None:
-    assert run_seed(seed)["replies"]
-
-
-@pytest.mark.parametrize("seed", range(effort(3, 100)))
-def test_a_cluster_survives_any_commands(seed: int) -> None:
-    assert run_seed(seed, is_cluster=True)["replies"]
+@pytest.mark.parametrize("is_cluster", [False, True])
+@pytest.mark.parametrize("first_seed", range(0, effort(3, 150), 3))
+def test_servers_survive_random_commands(first_seed: int, is_cluster: bool) -> None:
+    """Three seeds in a row use all three kinds of size limits."""
+    histories = [run_seed(first_seed + step, is_cluster=is_cluster) for step in range(3)]
+    assert all(counts["replies"] for counts in histories)
+    assert any(counts["keys"] for counts in histories), "no data was compared"
 
 
 def reset_only_the_commands(node: Node) -> None:
     for runnable in node.runnables.by_full_name.values():
         runnable.reset()
+
+
+def disconnect(dispatcher: Dispatcher, command: BlockedCommand, reply: object) -> None:
+    dispatcher._output.close_later(command.session, "planted")
 
 
 def do_nothing(*_: object) -> None:
@@ -38,8 +42,9 @@ def do_nothing(*_: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "method", "planted", "complaint", "first_seed"),
     [
-        (Node, "reset_statistics", reset_only_the_commands, "division by zero", 16),
+        (Node, "reset_statistics", reset_only_the_commands, "division by zero", 24),
         (Dispatcher, "_end_blocked", do_nothing, "no reply to", 0),
+        (Dispatcher, "_end_blocked", disconnect, "a connection was closed", 0),
         (PubSub, "forget", do_nothing, "pubsub", 0),
         (NumberedDatabases, "undo_tick", NumberedDatabases._end_tick, "before the restart", 8),
     ],
