@@ -1,13 +1,13 @@
-"""Clients send random commands of all kinds: `python -m tests.sim.command_simulation --seeds 100`.
+"""Clients send random commands: `python -m tests.sim.command_simulation --seeds 100`.
 
 Other simulations check the results of a few commands. This one has no model. It mixes data
 commands with administrative ones, on a single server or with `--cluster` on four, and checks what
 must hold for any commands:
 
 * No task fails, and no command has an internal error.
-* Each request gets exactly one well-formed reply, unless its connection is closed for a known
-  reason. The clients that subscribe, monitor, replicate or turn replies off are not checked.
-* Nothing is left of a client after it has disconnected.
+* No request gets two replies. A client that waits gets all its replies, unless its connection is
+  closed for a known reason. Clients that subscribe, monitor or replicate are not checked.
+* After all clients have left, INFO shows no blocked, tracking or subscribed clients.
 * The data is the same after kill -9. In a cluster, all copies have the same records.
 """
 
@@ -17,11 +17,10 @@ import argparse
 import errno
 import functools
 import logging
-import os
 import sys
 from collections import Counter
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -31,9 +30,6 @@ import pytest
 import trio
 import trio.testing
 
-from cluster.metadata.commands import ChangeLibraries
-from cluster.metadata.libraries import change_libraries
-from cluster.metadata.rejection import CommandRejected
 from meridian_resp.config.choices import AppendFsync, Permission
 from meridian_resp.scripting.scripts import Scripts
 from meridian_resp.server.node import Node
@@ -47,6 +43,7 @@ from tests.harness.on_disk import keep_on_disk
 from tests.harness.simulated_server import SimulatedServer, request, serving
 from tests.sim.random_commands import PASSWORD, Call, RandomCommands
 from tests.sim.replication.simulation import run_seeds
+from tests.sim.seeds import run_in_virtual_time
 from tests.sim.server_simulation import World, slow_down_slices
 
 _CLIENTS = 6
@@ -55,7 +52,7 @@ _DURATION_S = 4
 _PATIENCE_S = 60
 _POLL_S = 0.02
 #: Settings with which the final checks are served.
-_USUAL = (
+_CHECK_SETTINGS = (
     "maxclients 10000", "maxmemory 0", "timeout 0", "key-size-max-bytes 512",
     "min-replicas-to-write 0", "cluster-redirects no", "consistency-default QUORUM",
     "cluster-forward-timeout 5000", "search-timeout 0", "search-memory-mb 512",
@@ -85,12 +82,14 @@ _READS = {
 Trace = Callable[[str], None] | None
 
 
-class Connection:
-    """A client that pairs its requests with their replies, unless `is_counted` is false."""
+class PairingConnection:
+    """A client that pairs its requests with their replies, unless `is_paired` is false."""
 
-    def __init__(self, server: SimulatedServer, *, is_counted: bool = True, room: int = 1 << 20):
-        self.server, self.is_counted = server, is_counted
-        self.socket = server.io.connect(buffer_bytes=room)
+    def __init__(
+        self, server: SimulatedServer, *, is_paired: bool = True, buffer_bytes: int = 1 << 20
+    ):
+        self.server, self.is_paired = server, is_paired
+        self.socket = server.io.connect(buffer_bytes=buffer_bytes)
         self.unanswered: list[Call] = []
         self._reader = hiredis.Reader(notEnoughData=...)
 
@@ -100,13 +99,13 @@ class Connection:
 
     def send(self, calls: list[Call]) -> None:
         self.socket.send(b"".join(request(*call) for call in calls))
-        self.unanswered += calls * self.is_counted
+        self.unanswered += calls * self.is_paired
 
     def take(self) -> list[tuple[Call, Any]]:
         """Returns the replies that have arrived, each with its request."""
         data, pairs = self.socket.take(), []
         assert b"nternal error" not in data, f"an internal error among {self.unanswered}"
-        self._reader.feed(data * self.is_counted)
+        self._reader.feed(data * self.is_paired)
         for reply in iter(self._reader.gets, ...):
             if not isinstance(reply, hiredis.PushNotification):
                 assert self.unanswered, f"a reply without a request: {reply}"
@@ -138,13 +137,13 @@ class Clients:
         """Returns when all clients have got their replies and left."""
         until_s = trio.current_time() + _DURATION_S
         async with trio.open_nursery() as background:
-            background.start_soon(self._release, until_s)
+            background.start_soon(self._unblock_clients, until_s)
             async with trio.open_nursery() as nursery:
                 for number in range(_CLIENTS):
                     nursery.start_soon(self._run_client, number, until_s)
             background.cancel_scope.cancel()
 
-    async def _release(self, from_s: float) -> None:
+    async def _unblock_clients(self, from_s: float) -> None:
         """Ends the waits that have no timeout."""
         await trio.sleep_until(from_s)
         while True:
@@ -165,16 +164,18 @@ class Clients:
                 await trio.sleep(_POLL_S)
                 continue
             place = random.choice(list(self._servers))
-            room = random.choice((200, 1 << 16, 1 << 16))
-            connection = Connection(self._servers[place], is_counted=number > 1, room=room)
+            buffer_bytes = random.choice((200, 1 << 16, 1 << 16))
+            connection = PairingConnection(
+                self._servers[place], is_paired=number > 1, buffer_bytes=buffer_bytes
+            )
             name = f"client {number} of server {place}"
-            calls = self._commands.opening(is_counted=connection.is_counted)
+            calls = self._commands.opening(is_paired=connection.is_paired)
             self._say(f"{name} connects and sends {calls}")
             connection.send(calls)
             leaves_s = min(until_s, trio.current_time() + random.choice((0.1, 1, 4)))
             while trio.current_time() < leaves_s and not connection.is_closed:
                 if len(connection.unanswered) < 20:
-                    calls = self._commands.pipeline(is_counted=connection.is_counted)
+                    calls = self._commands.pipeline(is_paired=connection.is_paired)
                     self._say(f"{name} sends {calls}")
                     connection.send(calls)
                 # At the same times as other clients, so that they share ticks.
@@ -189,13 +190,15 @@ class Clients:
                 await trio.sleep(_POLL_S)
             connection.socket.reset()
 
-    async def _wait_answered(self, name: str, connection: Connection, until_s: float) -> None:
+    async def _wait_answered(
+        self, name: str, connection: PairingConnection, until_s: float
+    ) -> None:
         while connection.unanswered and not connection.is_closed:
             assert trio.current_time() < until_s, f"no reply to {connection.unanswered[0]}"
             await trio.sleep(_POLL_S / 4)
             self._take(name, connection)
 
-    def _take(self, name: str, connection: Connection) -> None:
+    def _take(self, name: str, connection: PairingConnection) -> None:
         for call, reply in connection.take():
             self._say(f"{name} gets {reply!r:.200} for {call!r:.200}")
             self.counts["errors" if isinstance(reply, Exception) else "replies"] += 1
@@ -207,19 +210,22 @@ class Clients:
             self._trace(f"{trio.current_time():.3f} {text}")
 
 
-async def _reset(server: SimulatedServer) -> Connection:
+async def _restore_settings(server: SimulatedServer) -> PairingConnection:
     """Undoes the settings that would disturb the checks; returns a connection for them."""
     server.node.unpause()
     await trio.sleep(0.5)
-    connection = Connection(server)
+    connection = PairingConnection(server)
     await connection.ask("AUTH", "default", PASSWORD)
-    for setting in (*map(str.split, _USUAL), ("client-output-buffer-limit", "normal 0 0 0")):
+    for setting in (
+        *map(str.split, _CHECK_SETTINGS),
+        ("client-output-buffer-limit", "normal 0 0 0"),
+    ):
         assert await connection.ask("CONFIG", "SET", *setting) == b"OK", setting
     await connection.ask("CONFIG", "SET", "requirepass", "")
     return connection
 
 
-async def _check_gone(connection: Connection) -> None:
+async def _check_gone(connection: PairingConnection) -> None:
     deadline = trio.current_time() + _PATIENCE_S
     while True:
         lines = (await connection.ask("INFO")).decode().splitlines()
@@ -231,7 +237,7 @@ async def _check_gone(connection: Connection) -> None:
         await trio.sleep(1)
 
 
-async def _contents(connection: Connection, databases: int) -> dict[Any, Any]:
+async def _contents(connection: PairingConnection, databases: int) -> dict[Any, Any]:
     """Returns all data that a client can see."""
     ask = connection.ask
     found: dict[Any, Any] = {"functions": await ask("FUNCTION", "LIST", "WITHCODE")}
@@ -288,13 +294,13 @@ async def _run_single(random: Random, trace: Trace, options: dict[str, Any]) -> 
                 nursery.start_soon(_fail_disk, server, random)
             await clients.run()
         await trio.sleep(5)  # the log is repaired
-        connection = await _reset(server)
+        connection = await _restore_settings(server)
         await _check_gone(connection)
         with _stop_wall_clock(server):
             files = server.files.process_clone()
             before = await _contents(connection, _DATABASES)
             async with serving(files=files, **options) as restarted:
-                _compare(before, await _contents(Connection(restarted), _DATABASES))
+                _compare(before, await _contents(PairingConnection(restarted), _DATABASES))
     return clients.counts + _count_keys(before)
 
 
@@ -305,38 +311,19 @@ class _CommandWorld(World):
         faults = [*self.choose_faults(is_planned=is_planned), self.hand_over]
         async with trio.open_nursery() as background:
             background.start_soon(self._spread_maps)
-            background.start_soon(self._commit_libraries)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(clients.run)
                 for fault in random.choices(faults, k=random.choice((0, 2, 4))):
                     await trio.sleep(random.uniform(0, 1))
-                    number = random.choice(self.numbers)
-                    self.trace(f"{fault.__name__} {number}")
-                    if is_planned:
-                        await fault(number)
-                    else:
-                        nursery.start_soon(fault, number)
+                    await self.inject(fault, nursery, is_planned=is_planned)
             await self._check_restart()
             background.cancel_scope.cancel()
         self.counts += clients.counts
 
-    async def _commit_libraries(self) -> None:
-        """Stands in for the metadata log when a server changes libraries or indexes."""
-
-        def commit(asked: object) -> None:
-            if isinstance(asked, ChangeLibraries):
-                with suppress(CommandRejected):
-                    self.maps.change(settings=change_libraries(self.maps.newest, asked).settings)
-
-        while True:
-            for server in self.servers.running.values():
-                server.cluster.on_request = commit
-            await trio.sleep(0.1)
-
     async def _check_restart(self) -> None:
         servers = self.servers
         await self._settle(with_leaders=True)
-        connections = [await _reset(servers[number]) for number in self.numbers]
+        connections = [await _restore_settings(servers[number]) for number in self.numbers]
         for connection in connections:
             await _check_gone(connection)
         with _stop_wall_clock(servers[1]):
@@ -348,7 +335,7 @@ class _CommandWorld(World):
             for number in self.numbers:
                 await servers.start(number, is_confirmed=False)
             await self._settle(with_leaders=True)
-            _compare(before, await _contents(Connection(servers[1]), 1))
+            _compare(before, await _contents(PairingConnection(servers[1]), 1))
         self.counts += _count_keys(before)
 
 
@@ -359,8 +346,10 @@ async def _run_cluster(random: Random, trace: Trace, options: dict[str, Any]) ->
     return world.counts
 
 
-def _prepare(monkeypatch: pytest.MonkeyPatch, seed: int, faults: list[BaseException]) -> None:
-    """Chooses the size limits, avoids threads, and checks for faults and closed connections."""
+def _prepare(
+    monkeypatch: pytest.MonkeyPatch, seed: int, internal_errors: list[BaseException]
+) -> None:
+    """Chooses the size limits, avoids threads, and checks internal errors and close reasons."""
 
     async def compute(self: Node, work: Callable[[], object]) -> object:
         await trio.sleep(_POLL_S)
@@ -370,7 +359,7 @@ def _prepare(monkeypatch: pytest.MonkeyPatch, seed: int, faults: list[BaseExcept
         raise AssertionError(f"the server has ended, because {reason}") from failure
 
     def note(*_: object, exc_info: BaseException) -> None:
-        faults.append(exc_info)
+        internal_errors.append(exc_info)
 
     def interrupt_when_due(self: Scripts, interrupt: Any = Scripts.interrupt) -> Any:
         if self.running is not None:
@@ -407,27 +396,19 @@ def run_seed(seed: int, trace: Trace = None, *, is_cluster: bool = False) -> Cou
         "appendfsync": random.choice(list(AppendFsync)),
         "enable_debug_command": Permission.YES,
     }
-    faults: list[BaseException] = []
-    with (
-        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)),
-        pytest.MonkeyPatch.context() as monkeypatch,
-    ):
-        _prepare(monkeypatch, seed, faults)
-        run = _run_cluster if is_cluster else _run_single
-        clock = trio.testing.MockClock(autojump_threshold=0)
+    internal_errors: list[BaseException] = []
+
+    async def run() -> Counter[str]:
         try:
-            counts = trio.run(run, random, trace, options, clock=clock)
-            if not faults:
-                return counts
-        except Exception as failure:
-            faults.append(failure)
-    error = faults[0]
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]
-    replay = f"python -m tests.sim.command_simulation --first {seed} --trace"
-    hash_seed = os.environ.get("PYTHONHASHSEED", "random")
-    error.add_note(f"replay with: PYTHONHASHSEED={hash_seed} {replay}" + " --cluster" * is_cluster)
-    raise error
+            return await (_run_cluster if is_cluster else _run_single)(random, trace, options)
+        finally:
+            if internal_errors:  # the cause of a later failure, if there is one
+                raise internal_errors[0]
+
+    flags = f"--first {seed} --trace" + " --cluster" * is_cluster
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        _prepare(monkeypatch, seed, internal_errors)
+        return run_in_virtual_time(run, seed, f"python -m tests.sim.command_simulation {flags}")
 
 
 def main() -> int:

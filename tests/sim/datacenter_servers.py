@@ -13,10 +13,8 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import count, product
 from random import Random
-from unittest.mock import patch
 
 import trio
-import trio.testing
 from msgspec.structs import replace
 
 from cluster.identity import NodeId
@@ -30,6 +28,7 @@ from tests.harness.fake_cluster import node_id
 from tests.harness.histories import ask
 from tests.harness.joined_servers import JoinedServers, joined
 from tests.sim.replication.datacenters import DatacenterMaps
+from tests.sim.seeds import run_in_virtual_time
 from tests.sim.server_simulation import Fault, World
 
 NUMBERS = {"dc1": (1, 2, 3), "dc2": (4, 5, 6, 7)}
@@ -169,9 +168,8 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Counter[s
             await world.run_all(is_planned=seed % 3 == 0)
         return world.counts
 
-    # Trio runs tasks in a random order, and has no public way to seed it.
-    with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
-        return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
+    replay = f"python -m tests.sim.datacenter_servers --first {seed} --trace"
+    return run_in_virtual_time(run, seed, replay)
 
 
 def main() -> None:

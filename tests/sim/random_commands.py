@@ -20,7 +20,7 @@ Call = list[Word]
 
 PASSWORD = "secret"
 #: After these commands, a connection no longer gets exactly one reply for each request.
-_UNCOUNTED = (
+_UNPAIRED = (
     "subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe",
     "monitor", "client|reply", "sync", "psync", "replconf",
 )  # fmt: skip
@@ -140,7 +140,7 @@ _OPENINGS = (
     f"ACL SETUSER ann on >{PASSWORD} +@all -acl ~{{b}}*1 %R~* &a;AUTH ann {PASSWORD}",
     f"ACL SETUSER bob on >{PASSWORD} +@all -acl ~* &*;AUTH bob {PASSWORD}",
 )
-_UNCOUNTED_OPENINGS = (
+_UNPAIRED_OPENINGS = (
     "MONITOR",
     "PSUBSCRIBE *",
     "CLIENT REPLY OFF",
@@ -198,21 +198,21 @@ class RandomCommands:
                 self._others += self._sample([one for one in specs if one.group is group], share)
         self._others += [one for one in specs if one.full_name == "config|set"] * 3
 
-    def opening(self, *, is_counted: bool) -> list[Call]:
+    def opening(self, *, is_paired: bool) -> list[Call]:
         """Returns the first calls of a connection."""
         random = self._random
         texts = [f"HELLO {random.choice((2, 3))} AUTH default {PASSWORD}"]
         texts += random.sample(_OPENINGS, random.choice((0, 0, 1, 2)))
-        texts += [] if is_counted else random.sample(_UNCOUNTED_OPENINGS, random.choice((0, 1)))
+        texts += [] if is_paired else random.sample(_UNPAIRED_OPENINGS, random.choice((0, 1)))
         return [[*call.split()] for text in texts for call in text.split(";")]
 
-    def pipeline(self, *, is_counted: bool) -> list[Call]:
-        """Returns some calls; with `is_counted`, only calls that have exactly one reply."""
+    def pipeline(self, *, is_paired: bool) -> list[Call]:
+        """Returns some calls; with `is_paired`, only calls that have exactly one reply."""
         random = self._random
         calls: list[Call] = []
         for _ in range(random.choice((1, 1, 3, 10))):
             spec = self._choose()
-            if not (is_counted and spec.full_name in _UNCOUNTED):
+            if not (is_paired and spec.full_name in _UNPAIRED):
                 calls.append(self._call(spec))
         if random.random() < 0.85:
             return calls

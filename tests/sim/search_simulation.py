@@ -20,16 +20,14 @@ from unittest.mock import patch
 import attrs
 import pytest
 import trio
-import trio.testing
 
-from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import INDEX_PREFIX, change_libraries, command_for
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.search.definitions import Stored
 from tests.harness.histories import Error, ask, may_have_effect
 from tests.harness.joined_servers import Client, JoinedServers, joined
 from tests.harness.searching import pairs, vector
-from tests.sim.seeds import play_seeds
+from tests.sim.seeds import play_seeds, run_in_virtual_time
 from tests.sim.server_simulation import World, slow_down_slices
 
 _SCHEMA = b"SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
@@ -79,12 +77,7 @@ class SearchWorld(World):
                 nursery.start_soon(self._flush_memtables, stop)
                 for fault in random.choices(faults, k=_EVENTS):
                     await self._wait()
-                    number = random.choice(self.numbers)
-                    self.trace(f"{fault.__name__} {number}")
-                    if is_planned:
-                        await fault(number)
-                    else:
-                        nursery.start_soon(fault, number)
+                    await self.inject(fault, nursery, is_planned=is_planned)
                 await trio.sleep(1)
                 stop.set()
             await self._settle(with_leaders=True)
@@ -98,13 +91,7 @@ class SearchWorld(World):
 
     async def _drop(self) -> None:
         """DD must delete all documents, although their partitions split and move meanwhile."""
-
-        def commit(asked: object) -> None:
-            if isinstance(asked, ChangeLibraries):
-                self.maps.change(settings=change_libraries(self.maps.newest, asked).settings)
-
         client = self.servers.connect(self.random.choice(self.numbers))
-        client.server.cluster.on_request = commit
         for change in self.random.sample((self.split, self.hand_over, self.drain), 2):
             await change(self.random.choice(self.numbers))
         await trio.sleep(self.random.uniform(0, 0.3))
@@ -205,22 +192,13 @@ def run_history(seed: int, trace: Callable[[str], None] | None = None) -> Counte
         return world.counts
 
     with (
-        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)),
         patch("meridian_resp.search.arguments.SLICE_STEPS", random.choice((30, 100))),
         patch("meridian_resp.search.execution._SPARE_ROWS", random.choice((0, 100))),
         pytest.MonkeyPatch.context() as monkeypatch,
     ):
         slow_down_slices(monkeypatch)
-        try:
-            return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
-        except ExceptionGroup as group:
-            error: Exception = group
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]
-    error.add_note(
-        f"replay with the same PYTHONHASHSEED: python -m tests.sim.search_simulation --seed {seed}"
-    )
-    raise error
+        replay = f"python -m tests.sim.search_simulation --seed {seed}"
+        return run_in_virtual_time(run, seed, replay)
 
 
 def _describe(seed: int, *, is_traced: bool = False) -> str:

@@ -1,11 +1,19 @@
-"""The command line of a simulation that plays histories by their seeds."""
+"""Runs the histories of a simulation by their seeds, from tests and from the command line."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import time
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from random import Random
+from typing import Protocol, TypeVar
+from unittest.mock import patch
+
+import trio
+import trio.testing
+
+T = TypeVar("T")
 
 #: Up to so many histories, each gets a line.
 _LINES_MAX = 20
@@ -16,6 +24,27 @@ class RunSeed(Protocol):
 
     def __call__(self, seed: int, *, is_traced: bool = False) -> str:
         """Play a seed, and print every output of every node if `is_traced`."""
+
+
+def run_in_virtual_time(run: Callable[[], Awaitable[T]], seed: int, replay: str) -> T:
+    """Runs a history under Trio, with an order of tasks that depends only on the seed.
+
+    Raises:
+        Exception: the first failure of a task. A note names `replay`, the command to repeat it.
+    """
+    # Trio runs tasks in a random order, and has no public way to seed it.
+    with patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)):
+        try:
+            return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
+        except Exception as failure:
+            error = failure
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    if hash_seed := os.environ.get("PYTHONHASHSEED"):
+        error.add_note(f"replay with: PYTHONHASHSEED={hash_seed} {replay}")
+    else:
+        error.add_note(f"the history depends on PYTHONHASHSEED; try values of it with: {replay}")
+    raise error
 
 
 def play_seeds(run_seed: RunSeed, description: str | None, arguments: Sequence[str] | None) -> int:

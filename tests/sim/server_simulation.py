@@ -17,11 +17,10 @@ import errno
 import functools
 import json
 import logging
-import os
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import combinations
 from random import Random
 from typing import Any
@@ -29,9 +28,10 @@ from unittest.mock import patch
 
 import pytest
 import trio
-import trio.testing
 
-from cluster.metadata.commands import ReportVoters
+from cluster.metadata.commands import ChangeLibraries, ReportVoters
+from cluster.metadata.libraries import change_libraries
+from cluster.metadata.rejection import CommandRejected
 from cluster.slots import slot_of
 from cluster.transfers import RECLAIM_AFTER_S
 from meridian_resp.config.choices import AppendFsync, EvictionPolicy
@@ -49,6 +49,7 @@ from tests.sim.caching_clients import CachingClients
 from tests.sim.collection_client import CollectionClient
 from tests.sim.replication.maps import Maps
 from tests.sim.replication.simulation import run_seeds
+from tests.sim.seeds import run_in_virtual_time
 
 _NUMBERS = (1, 2, 3, 4)
 _FAULTS = 10
@@ -117,13 +118,7 @@ class World:
                 nursery.start_soon(self._flush_memtables, stop)
                 nursery.start_soon(self.collections.run, stop)
                 for fault in random.choices(faults, k=_FAULTS // (1 + is_planned)):
-                    number = random.choice(self.numbers)
-                    self.counts[fault.__name__] += 1
-                    self.trace(f"{fault.__name__} {number}")
-                    if is_planned:
-                        await fault(number)
-                    else:
-                        nursery.start_soon(fault, number)
+                    await self.inject(fault, nursery, is_planned=is_planned)
                     await self._wait()
                 stop.set()
             await self._settle(with_leaders=True)
@@ -133,6 +128,16 @@ class World:
         self.counts += self.history.check()
         errors = [one for one in self.history.errors if not one.is_of_stopped_node]
         assert not (is_planned and errors), f"a planned change has caused errors: {errors}"
+
+    async def inject(self, fault: Fault, nursery: trio.Nursery, *, is_planned: bool) -> None:
+        """Starts a fault on a random server. Waits for its end only if it is planned."""
+        number = self.random.choice(self.numbers)
+        self.counts[fault.__name__] += 1
+        self.trace(f"{fault.__name__} {number}")
+        if is_planned:
+            await fault(number)
+        else:
+            nursery.start_soon(fault, number)
 
     async def run_mixed(self, mode: Mode) -> None:
         random, stop = self.random, trio.Event()
@@ -247,9 +252,16 @@ class World:
                     for report in asked.reports if isinstance(asked, ReportVoters) else ():
                         self.maps.report(report)
                 server.cluster.asked.clear()
+                server.cluster.on_request = self._commit_libraries
                 newest = self.servers.map = self.maps.newest
                 if server.cluster.map() is not newest and self.random.random() < 0.5:
                     server.cluster.set_map(newest)
+
+    def _commit_libraries(self, asked: object) -> None:
+        """Acts as the metadata log when a server changes libraries or indexes."""
+        if isinstance(asked, ChangeLibraries):
+            with suppress(CommandRejected):
+                self.maps.change(settings=change_libraries(self.maps.newest, asked).settings)
 
     # --- checks ---
 
@@ -467,9 +479,7 @@ def run_seed(
         assert world.counts["OOM"] <= refused_max, f"{world.counts['OOM']} replies were OOM"
         return world.counts
 
-    # Trio runs tasks in a random order, and has no public way to seed it.
     with (
-        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Random(seed)),
         patch("meridian_resp.keyspace.slices.SLICE_ELEMENTS", 5),
         patch("meridian_resp.keyspace.sharded_dict.PLAIN_KEYS_MAX", 70),
         patch.multiple("storage.memtable", _LAYER_RECORDS=40, _GROUPING_PUTS=20),
@@ -482,19 +492,8 @@ def run_seed(
             slow_down_slices(monkeypatch)
         if is_on_disk:
             keep_on_disk(monkeypatch)
-        try:
-            return trio.run(run, clock=trio.testing.MockClock(autojump_threshold=0))
-        except ExceptionGroup as group:
-            error: Exception = group
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]
-    options = f"--first {seed} --trace" + " --mixed" * is_mixed + " --on-disk" * is_on_disk
-    command = f"python -m tests.sim.server_simulation {options}"
-    if hash_seed := os.environ.get("PYTHONHASHSEED"):
-        error.add_note(f"replay with: PYTHONHASHSEED={hash_seed} {command}")
-    else:
-        error.add_note(f"the history depends on PYTHONHASHSEED; try values of it with: {command}")
-    raise error
+        flags = f"--first {seed} --trace" + " --mixed" * is_mixed + " --on-disk" * is_on_disk
+        return run_in_virtual_time(run, seed, f"python -m tests.sim.server_simulation {flags}")
 
 
 def main() -> int:

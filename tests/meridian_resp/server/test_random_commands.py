@@ -1,4 +1,4 @@
-"""Valid commands of all kinds, from several clients at once; see sim/command_simulation.py."""
+"""Random commands from several clients at once; see sim/command_simulation.py."""
 
 from __future__ import annotations
 
@@ -57,8 +57,8 @@ def test_the_checks_find_a_planted_bug(
     first_seed: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """`first_seed` is the first one that finds the bug now. Later ones allow for changes."""
     monkeypatch.setattr(owner, method, planted)
-    with pytest.raises(Exception, match=complaint) as found:
+    with pytest.raises(Exception, match=complaint):
         for seed in range(first_seed, first_seed + 60):
             run_seed(seed)
-    print(*found.value.__notes__)
