@@ -46,8 +46,8 @@ _SINGLE_INSERTIONS_MAX: Final = 64
 _RESTARTS_MAX: Final = 3
 #: `keep_sorted` sorts the memtables again after this many changes.
 _UNSORTED_MAX: Final = 250
-#: Slices of that sorting between two ticks. A scan sorts the rest in one call, which is much
-#: faster than slices, because lists and streams write their changes in order.
+#: Maximum number of slices that `forget_applied` sorts. The next scan sorts the rest in one call,
+#: which is fast because lists and streams write in order.
 _CATCH_UP_SLICES_MAX: Final = 40
 #: Enough for two million elements. After an eviction, `sorting` no longer sees the writes.
 _SORTING_SLICES_MAX: Final = 8000

@@ -6,8 +6,8 @@ execute, encode, append and apply it. A signal interrupts them all, at no cost p
 The handler does nothing unless the main thread has used CPU time. So a node that waits for a
 broken disk stays silent, and is replaced. A long call of C code usually delays the handler.
 
-The timer also counts CPU time in the kernel. Copies of a large log entry spend nearly all their
-time there, in page faults and system calls.
+The timer also counts CPU time in the kernel. Copying a large log entry in memory spends most of
+its time there, in page faults.
 """
 
 from __future__ import annotations

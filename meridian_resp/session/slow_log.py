@@ -184,11 +184,12 @@ def _without_credentials(arguments: list[bytes]) -> list[bytes]:
 
 
 def _without_secret_values(arguments: list[bytes]) -> list[bytes]:
-    """Removes the values of secret options from CONFIG SET; if it is malformed, all that follows.
+    """Removes the values of secret options from CONFIG SET.
 
-    An earlier option may lack its value, and an unquoted password may have several words.
+    In a malformed call, removes everything after the first secret option: an earlier option may
+    lack its value, and an unquoted password may have several words.
     """
-    secret = [at for at, word in enumerate(arguments, 1) if word.lower() in _SECRET_PARAMETERS]
+    secret = [at + 1 for at, word in enumerate(arguments) if word.lower() in _SECRET_PARAMETERS]
     if secret and (
         len(arguments) % 2
         or not all(parameters.find(name.decode("latin-1")) for name in arguments[2::2])
