@@ -393,6 +393,8 @@ def following(old: redis.Redis, new: redis.Redis, *options: str) -> Iterator[sub
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
+        # If the tests run as a background job of a shell script, they ignore SIGINT.
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     ) as process:
         try:
             yield process
