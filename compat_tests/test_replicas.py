@@ -202,6 +202,36 @@ def test_large_values_and_unfinished_removals_arrive(linked: Linked) -> None:
     linked.assert_equal()
 
 
+def large_groups(name: str) -> list[list[Any]]:
+    """Creates two streams, and removes a group of one and a consumer of the other."""
+    commands: list[list[Any]] = []
+    for key in (f"{name}:group", f"{name}:consumer"):
+        commands += [["XADD", key, "*", "n", number] for number in range(1500)]
+        for group in "gh":
+            read = ["XREADGROUP", "GROUP", group]
+            commands += [
+                ["XGROUP", "CREATE", key, group, 0],
+                [*read, "few", "COUNT", 5, "STREAMS", key, ">"],
+                [*read, "many", "STREAMS", key, ">"],
+            ]
+    return [
+        *commands,
+        ["XGROUP", "DESTROY", f"{name}:group", "g"],
+        ["XGROUP", "DELCONSUMER", f"{name}:consumer", "h", "many"],
+    ]
+
+
+def test_unfinished_removals_of_groups_and_consumers_arrive(linked: Linked) -> None:
+    writer = linked.writer
+    writer.do("DEBUG", "SET-ACTIVE-EXPIRE", 0)  # so the removed elements keep their records
+    writer.pipeline(large_groups("a"))
+    linked.attach()
+    linked.wait_caught_up()
+    writer.pipeline(large_groups("b"))
+    writer.do("DEBUG", "SET-ACTIVE-EXPIRE", 1)
+    linked.assert_equal()
+
+
 def test_blocked_commands_expiry_and_functions_arrive(linked: Linked) -> None:
     writer = linked.writer
     writer.pipeline([["FUNCTION", "LOAD", LIBRARY % (name, name)] for name in ("old", "kept")])

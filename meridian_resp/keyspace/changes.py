@@ -39,7 +39,7 @@ class Elements:
 class LongRemoval(Elements):
     """Removes long ranges of a list, sorted set or stream. Call `Collection.prepare` first."""
 
-    #: (index, count) of disjoint ranges, the last range first.
+    #: (index, count) of disjoint ranges, the last range first; see `Summary.removals`.
     change: list[tuple[int, int]]
 
 
@@ -119,7 +119,7 @@ def _without_ranges(
         return old
     if not old.generation:
         for index, count in ranges:
-            value.remove_range(index, count)
+            value.shorten(index, count, count)
         return old
     shortened = Unloaded(type(value), Summary.of(value, ranges), value)
     return Entry(old.kind, shortened, old.expire_at_ms, old.generation)

@@ -87,6 +87,14 @@ class Collection(abc.ABC):
         """Removes consecutive elements of a list, sorted set or stream. Call `prepare` first."""
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")
 
+    def shorten(self, index: int, count: int, removed: int) -> None:
+        """Removes `removed` elements of a range in `Summary.removals`. Raises StorageError."""
+        # Remove the end of the range first, unless the range starts at index 0. A list is then
+        # usually shortened at its head or tail, which is fast.
+        start = index + count - removed if index else 0
+        self.prepare_removal(start, removed)
+        self.remove_range(start, removed)
+
     def prepare(self) -> None:
         """Raises NotInMemory if an index, such as the order of a sorted set, is not built yet."""
         return
@@ -200,7 +208,7 @@ class Summary(msgspec.Struct, array_like=True):
         count, content_bytes: number and total length of the elements that have records.
         bounds: see `Collection.bounds`.
         removals: (index, count) of ranges that are removed but still have records. They are
-            disjoint, the last range first.
+            disjoint, the last range first. For streams, see also `Stream.range_of`.
         expiries: `expiring`, `first_expiry_ms` and `empty_at_ms`; None if no element expires.
     """
 

@@ -8,7 +8,7 @@ deleted afterwards. If a crash prevents that, compaction reports the marker like
 **Removals.** A command that removes a long range only notes the range in the record of the key.
 The elements are then deleted in slices, and each slice updates the record of the key. Commands
 that need the elements wait for this. After a crash, the removal continues when the collection is
-next used.
+next used. A large group or consumer of a stream is removed in the same way.
 """
 
 from __future__ import annotations

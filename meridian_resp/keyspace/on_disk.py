@@ -149,7 +149,7 @@ class OnDisk(Generic[D]):
             return True
         if unloaded.stored is None:
             job = state.jobs.by_name.get(unloaded)
-            if (job is not None and not job.is_stale) or not _are_removals_at_ends(unloaded):
+            if (job is not None and not job.is_stale) or not _can_part_remove(unloaded):
                 return True
         elif summary.removals:
             return False
@@ -293,9 +293,10 @@ def is_worth_opening(count: int, content_bytes: int) -> bool:
     return slices.is_long(count, content_bytes)
 
 
-def _are_removals_at_ends(unloaded: Unloaded) -> bool:
+def _can_part_remove(unloaded: Unloaded) -> bool:
     """Returns whether a part can delete the removed ranges."""
-    summary = unloaded.summary
-    if unloaded.collection.kind == Kind.SORTED_SET:
-        return not summary.removals
-    return all(not index or index + count == summary.count for index, count in summary.removals)
+    summary, kind = unloaded.summary, unloaded.collection.kind
+    if kind == Kind.LIST:
+        ranges = summary.removals
+        return all(not index or index + count == summary.count for index, count in ranges)
+    return kind == Kind.STREAM or not summary.removals

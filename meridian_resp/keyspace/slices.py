@@ -60,9 +60,5 @@ def remove_slice(value: Collection, summary: Summary) -> Steps[Summary]:
         yield from missing.load
     (index, count), *others = summary.removals
     left = max(count - SLICE_ELEMENTS, 0)
-    # Remove the end of the range first, unless the range starts at index 0. A list is then usually
-    # shortened at its head or tail, which is fast.
-    start = index + left if index else 0
-    value.prepare_removal(start, count - left)
-    value.remove_range(start, count - left)
+    value.shorten(index, count, count - left)
     return Summary.of(value, [(index, left), *others] if left else others)

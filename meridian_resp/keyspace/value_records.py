@@ -60,6 +60,8 @@ NAME_KINDS: Final = (_NAME, _LONG_NAME)
 #: keep storage keys in memory.
 NAME_BYTES_MAX: Final = 256
 
+#: The kinds whose summaries may have removed ranges.
+_SHORTENED_KINDS: Final = (Kind.LIST, Kind.SORTED_SET, Kind.STREAM)
 _ELEMENT: Final = int(RecordType.ELEMENT)
 _HASH: Final = int(RecordType.HASH)
 plain_header = struct.Struct(">BQ").pack
@@ -196,9 +198,11 @@ def _summary_of(encoded: bytes, kind: int) -> Summary:
         raise CorruptionError("", None, f"a collection can't be decoded: {failure}") from None
     end = left = summary.count
     for index, count in summary.removals:
-        if not 0 <= index < index + count <= end or not _is_removable(kind, index):
+        if not 0 <= index < index + count <= end or kind not in _SHORTENED_KINDS:
             raise CorruptionError("", None, "a collection has an invalid removed range")
         end, left = index, left - count
+    if kind == Kind.STREAM and len(summary.removals) > 1:
+        raise CorruptionError("", None, "a stream has several removed ranges")
     if summary.expiries is not None:
         expiring, first_ms, empty_at_ms = summary.expiries
         is_end_valid = first_ms <= empty_at_ms if expiring == left else not empty_at_ms
@@ -207,10 +211,6 @@ def _summary_of(encoded: bytes, kind: int) -> Summary:
     if left <= 0 or summary.content_bytes < 0:
         raise CorruptionError("", None, "a collection has an invalid size")
     return summary
-
-
-def _is_removable(kind: int, index: int) -> bool:
-    return kind in (Kind.LIST, Kind.SORTED_SET) or (kind == Kind.STREAM and not index)
 
 
 # --- fields and members ---

@@ -26,6 +26,7 @@ from meridian_resp.commands.declarations import KEY
 from meridian_resp.commands.long_work import compute
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.collection import ALL_ELEMENTS, Unloaded
+from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.large_collections import draft_marker
 from meridian_resp.keyspace.slices import slice_length
 from meridian_resp.keyspace.value_records import element_records
@@ -36,6 +37,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Slices
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.restored import ElementCheck, checked_value
+from meridian_resp.types.streams.value import SLICES_PROTOCOL
 from storage.backups import LogPosition
 from storage.errors import CorruptionError
 from storage.group_state import Slots
@@ -67,6 +69,10 @@ BACKUP_COMMANDS: Final = frozenset(
 OUTDATED_REPLICA: Final = (
     "This replica has no link to its primary, so its data may be old or missing. Wait for"
     " master_link_status:up, or promote it with REPLICAOF NO ONE"
+)
+_OLD_STREAM_NODES: Final = (
+    "ERR This stream was saved while a group or consumer was being removed. Restoring it needs"
+    f" protocol version {SLICES_PROTOCOL} of the cluster. Upgrade all nodes first"
 )
 #: The elements of an abandoned draft keep their disk space for this time.
 _DRAFT_LIFE_MS: Final = 24 * 3600 * 1000
@@ -213,6 +219,8 @@ def restore_key(context: Context, arguments: list[bytes]) -> Reply:
             return ONE  # the command was repeated
         raise CommandError(_NO_DRAFT)
     if isinstance(live, Entry) and isinstance(live.value, Unloaded) and not is_expired:
+        if live.kind == Kind.STREAM and any(index for index, _ in live.value.summary.removals):
+            context.require_protocol(SLICES_PROTOCOL, _OLD_STREAM_NODES)
         prefix = element_prefix(database.storage_key(key), draft) if draft else b""
         steps = _checking(context.keyspace.state.store, database, prefix, live.value, elements)
         compute(context, arguments, (), sys.maxsize if draft else len(elements), steps)

@@ -184,7 +184,7 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
         return None
     trimming = [b"XTRIM", key, b"MAXLEN", b"%d" % (len(stream.entries) - removed)]
     if isinstance(change, LongRemoval):
-        return [trimming]
+        return None if change.change[0][0] else [trimming]
     edit = change.change
     if isinstance(edit, Edit) and edit.event == "xsetid":
         return _counters(key, stream)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from meridian_resp.keyspace import pages
-from meridian_resp.keyspace.collection import Collection, Element, Unloaded
+from meridian_resp.keyspace.collection import Collection, Element, Summary, Unloaded
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.slices import remove_slice, slice_length
 from meridian_resp.keyspace.value_records import live_of
@@ -198,11 +198,8 @@ class _Stored:
         for elements in self._read(*self._summary.bounds):
             value.load(elements)
             yield
-        summary = self._summary
-        summary.check(value)
-        while summary.removals:
-            summary = yield from remove_slice(value, summary)
-            yield
+        self._summary.check(value)
+        yield from _shortening(value, self._summary)
         return value
 
     def _elements(self) -> Iterator[bytes]:
@@ -233,8 +230,10 @@ class _Stored:
             rest.load(elements)
             yield b""
         self._count, self._content_bytes = rest.count, rest.content_bytes
-        removed = summary.count - len(self._unloaded)
+        removed = sum([count for index, count in summary.removals if not index])
         length = summary.count - rest.count - removed
+        groups = [(index, count) for index, count in summary.removals if index]
+        yield from _with_pauses(_shortening(rest, Summary.of(rest, groups)))
         per_node, first_id = node_length(summary.count, summary.content_bytes), 0
         yield encode_length(-(-length // per_node))
         node: list[bytes] = []
@@ -266,6 +265,13 @@ class _Stored:
         skipped = len(self._prefix)
         while part := list(islice(records, self._slice_length)):
             yield [(key[skipped:], one[HEADER_BYTES:]) for key, one in part if one[0] == _ELEMENT]
+
+
+def _shortening(value: Collection, summary: Summary) -> Steps[None]:
+    """Removes the ranges in `summary.removals` from a value."""
+    while summary.removals:
+        summary = yield from remove_slice(value, summary)
+        yield
 
 
 def _with_pauses(steps: Steps[T]) -> Generator[bytes, None, T]:

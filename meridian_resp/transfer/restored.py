@@ -95,8 +95,11 @@ class ElementCheck:
         _require(self._are_bounds_valid(), "its bounds are invalid")
         _check_content(value, self._count)
         if isinstance(value, Stream):
-            removed = sum([length for _, length in summary.removals])
-            _require(removed <= self._count + len(value.entries), _NO_MATCH)
+            for index, count in summary.removals:
+                if index:
+                    value.check_range(index, count)
+                else:
+                    _require(count <= self._count + len(value.entries), _NO_MATCH)
 
     def _are_bounds_valid(self) -> bool:
         """Commands on a value that is not loaded rely on them."""

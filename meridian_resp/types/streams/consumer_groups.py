@@ -8,6 +8,8 @@ from meridian_resp.commands.arguments import check_value, integer_argument, show
 from meridian_resp.commands.declarations import KEY, integer, word
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand
 from meridian_resp.errors import CommandError
+from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.slices import is_long
 from meridian_resp.protocol.replies import OK, ONE, ZERO, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
@@ -15,6 +17,7 @@ from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.streams.adding import check_creation, edit, stream_events
 from meridian_resp.types.streams.ids import bound_argument, id_argument
 from meridian_resp.types.streams.value import (
+    SLICES_PROTOCOL,
     UNKNOWN,
     ConsumerGroup,
     Edit,
@@ -72,6 +75,16 @@ def named_group(stream: Stream, arguments: list[bytes]) -> ConsumerGroup:
         key, name = map(shown, arguments[2:4])
         raise CommandError(f"NOGROUP No such consumer group '{name}' for key name '{key}'")
     return group
+
+
+def _remove(context: Context, key: bytes, stream: Stream, removal: ChangedElement) -> None:
+    """Removes a group or consumer. If it has many records, they are deleted later in slices."""
+    change = Edit("", [removal])
+    if is_long(stream.count_records(change)) and context.has_protocol(SLICES_PROTOCOL):
+        ranges = [stream.range_of(removal[0])]
+        context.effects.remove_ranges(context.database, key, Kind.STREAM, ranges)
+    else:
+        edit(context, key, change)
 
 
 def _existing_stream(context: Context, arguments: list[bytes]) -> Stream:
@@ -165,14 +178,15 @@ def xgroup_setid(context: Context, arguments: list[bytes]) -> Reply:
 @command(
     "DESTROY", container="xgroup", arity=4, flags=Flag.WRITE, group=Group.STREAM, since="5.0.0",
     summary="Removes a consumer group.", complexity="O(N log N) for N pending entries.",
-    keys=[DELETE], categories=["@stream"], arguments=[KEY, GROUP], event=stream_events,
+    keys=[DELETE], categories=["@stream"], arguments=[KEY, GROUP], event="xgroup-destroy",
 )  # fmt: skip
 def xgroup_destroy(context: Context, arguments: list[bytes]) -> Reply:
     """XGROUP DESTROY key group: 1 if the group existed."""
-    group = _existing_stream(context, arguments).find_group(arguments[3])
+    stream = _existing_stream(context, arguments)
+    group = stream.find_group(arguments[3])
     if group is None:
         return ZERO
-    edit(context, arguments[2], Edit("xgroup-destroy", [group.removal()]))
+    _remove(context, arguments[2], stream, group.removal())
     return ONE
 
 
@@ -194,12 +208,14 @@ def xgroup_createconsumer(context: Context, arguments: list[bytes]) -> Reply:
     "DELCONSUMER", container="xgroup", arity=5, flags=Flag.WRITE, group=Group.STREAM,
     since="5.0.0", summary="Removes a consumer and its pending entries from a group.",
     complexity="O(N log N) for N pending entries.",
-    keys=[DELETE], categories=["@stream"], arguments=[KEY, GROUP, CONSUMER], event=stream_events,
+    keys=[DELETE], categories=["@stream"], arguments=[KEY, GROUP, CONSUMER],
+    event="xgroup-delconsumer",
 )  # fmt: skip
 def xgroup_delconsumer(context: Context, arguments: list[bytes]) -> Reply:
     """XGROUP DELCONSUMER key group consumer: the number of its pending entries."""
-    group, tag = named_group(_existing_stream(context, arguments), arguments), tag_of(arguments[4])
+    stream = _existing_stream(context, arguments)
+    group, tag = named_group(stream, arguments), tag_of(arguments[4])
     if tag not in group.consumers:
         return ZERO
-    edit(context, arguments[2], Edit("xgroup-delconsumer", [group.removal(tag)]))
+    _remove(context, arguments[2], stream, group.removal(tag))
     return integer_reply(len(group.consumers[tag].pending))

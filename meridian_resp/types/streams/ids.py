@@ -168,6 +168,10 @@ class Timeline:
         item: bytes = self._items.pop(0)
         return item
 
+    def pop_many(self, most: int) -> list[bytes]:
+        """Removes and returns the first items."""
+        return [self._items.pop(0) for _ in range(min(most, len(self._items)))]
+
     def freeing(self) -> Iterator[None]:
         """Drops one item in each step."""
         while self._items:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import attrs
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
 #: In place of the number of entries that a group has read.
 UNKNOWN: Final = -1
+#: The first version of the protocol between nodes whose builds can read `Stream.range_of`.
+SLICES_PROTOCOL: Final = 17
 
 #: The first byte of a key suffix. A state is the counters, a group or a consumer.
 _ENTRY, _STATE, _PENDING = b"\3", b"\4", b"\5"
@@ -141,7 +143,9 @@ class Stream(Collection):
         groups: by their tags.
     """
 
-    __slots__ = ("_states", "deleted_id", "entries", "entries_added", "groups", "last_id")
+    __slots__ = (
+        "_leaving", "_states", "deleted_id", "entries", "entries_added", "groups", "last_id",
+    )  # fmt: skip
 
     kind: ClassVar = Kind.STREAM
     empty_bytes: ClassVar = 700
@@ -153,6 +157,8 @@ class Stream(Collection):
         self.last_id = self.deleted_id = self.entries_added = 0
         #: The records of the counters, groups and consumers. A group precedes its consumers.
         self._states: dict[bytes, bytes] = {}
+        #: The key suffix of the group or consumer that `shorten` has begun to remove.
+        self._leaving = b""
         self.count = self.content_bytes = 0
         self.changes = None
 
@@ -214,14 +220,17 @@ class Stream(Collection):
             self.remove_range(0, change.trimmed)
 
     def count_records(self, change: Edit) -> int:
-        count = len(change.records) + change.trimmed
         for key, payload in change.records[:1]:
             if payload is None and key[:1] == _STATE:
-                group, tag = self.groups[key[1:_GROUP_KEY_BYTES]], key[_GROUP_KEY_BYTES:]
-                if tag:
-                    return count + len(group.consumers[tag].pending)
-                return count + len(group.consumers) + len(group.pending)
-        return count
+                return self._count_owned(key)
+        return len(change.records) + change.trimmed
+
+    def _count_owned(self, key: bytes) -> int:
+        """Returns the number of records of a group or consumer, including its own."""
+        group, tag = self.groups[key[1:_GROUP_KEY_BYTES]], key[_GROUP_KEY_BYTES:]
+        if tag:
+            return 1 + len(group.consumers[tag].pending)
+        return 1 + len(group.consumers) + len(group.pending)
 
     def remove_range(self, index: int, count: int) -> None:
         assert not index, "streams are only trimmed at their start"
@@ -299,13 +308,46 @@ class Stream(Collection):
             if self.changes is not None:
                 self.changes[key] = None
 
-    def _note_removed(self, group: ConsumerGroup, pending: Timeline) -> None:
+    def _note_removed(self, group: ConsumerGroup, pending: Timeline | list[bytes]) -> None:
         prefix = _PENDING + group.tag
         self.count -= len(pending)
         self.content_bytes -= len(pending) * (len(prefix) + ID_BYTES + _DELIVERY.size)
         if self.changes is not None:
             for item in pending:
                 self.changes[prefix + item[:ID_BYTES]] = None
+
+    # --- groups and consumers that are removed in slices ---
+
+    def range_of(self, key: bytes) -> tuple[int, int]:
+        """Returns the item of `Summary.removals` that removes the group or consumer with this key.
+
+        The index is its place among the states in the order of their keys. That is never 0, which
+        stands for the first entries. The count is the number of its records. Both stay valid while
+        `shorten` removes these records, because all of them sort after the key.
+        """
+        return sum([one < key for one in self._states]), self._count_owned(key)
+
+    def check_range(self, index: int, count: int) -> bytes:
+        """Returns the key for a result of `range_of`. Raises CorruptionError if there is none."""
+        key = sorted(self._states)[index] if index < len(self._states) else b""
+        if not key or count != self._count_owned(key):
+            raise CorruptionError("", None, "a removed range of a stream matches no group")
+        return key
+
+    def shorten(self, index: int, count: int, removed: int) -> None:
+        """Of a group or consumer, removes pending entries first and its own record last."""
+        if not index:
+            super().shorten(index, count, removed)
+            return
+        key = self._leaving or self.check_range(index, count)
+        self._leaving = key if removed < count else b""
+        group, tag = self.groups[key[1:_GROUP_KEY_BYTES]], key[_GROUP_KEY_BYTES:]
+        items = _take_deliveries(group, tag, removed)
+        self._note_removed(group, items)
+        if removed > len(items):
+            consumers = () if tag else reversed(group.consumers)
+            keys = islice(chain((key + one for one in consumers), [key]), removed - len(items))
+            self.apply(Edit("", [(one, None) for one in keys]))
 
     # --- storage ---
 
@@ -493,6 +535,19 @@ def _put_delivery(group: ConsumerGroup, raw_id: bytes, payload: bytes | None) ->
         group.pending.add(item)
         group.consumers[payload[:_TAG_BYTES]].pending.add(item)
     return None if old is None else old[ID_BYTES:]
+
+
+def _take_deliveries(group: ConsumerGroup, consumer: bytes, most: int) -> list[bytes]:
+    """Removes and returns the first pending entries of a consumer, or of all if it is empty."""
+    if consumer:
+        items = group.consumers[consumer].pending.pop_many(most)
+        for item in items:
+            group.pending.remove(item)
+    else:
+        items = group.pending.pop_many(most)
+        for item in items:
+            group.consumers[item[ID_BYTES : ID_BYTES + _TAG_BYTES]].pending.pop_first()
+    return items
 
 
 def _has_pairs(payload: bytes) -> bool:

@@ -226,6 +226,31 @@ async def test_a_large_key_is_restored_across_a_change(
     assert "are gone" in str(await client.ask(more))
 
 
+@pytest.mark.parametrize(
+    ("protocol", "removal", "problem"),
+    [
+        (17, [1, 3], ""),
+        (16, [1, 3], "needs protocol version 17"),
+        (17, [1, 2], "matches no group"),
+    ],
+)
+async def test_a_stream_is_restored_without_the_group_that_was_being_removed(
+    servers: JoinedServers, autojump_clock: Clock, protocol: int, removal: list[int], problem: str
+) -> None:
+    await servers.ask(4, f"XADD {TAG} 1 f {'x' * 2000}", f"XGROUP CREATE {TAG} g 0")
+    record, elements = await large_value(servers, f"XREADGROUP GROUP g c STREAMS {TAG} >")
+    decoded = decode_record(record)
+    *sizes, _ = msgspec.msgpack.decode(decoded.payload[1:])
+    payload = b"\1" + msgspec.msgpack.encode([*sizes, [removal]])
+    record = encode_record(attrs.evolve(decoded, payload=payload))
+    servers.set_map(replace(servers.map, protocol=protocol, epoch=servers.map.epoch + 1))
+    reply = await servers.ask(4, request("MERIDIAN", "RESTORE-KEY", TAG, 0, record, *elements))
+    if problem:
+        assert problem in str(reply)
+    else:
+        assert await servers.connect(4).pipeline(f"XLEN {TAG}", f"XINFO GROUPS {TAG}") == [1, []]
+
+
 async def test_a_pending_removal_is_finished_after_a_restore(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

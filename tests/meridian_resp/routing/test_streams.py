@@ -7,6 +7,7 @@ import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
+from tests.harness.collection_model import use_small_limits
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.simulated_server import request
 from tests.meridian_resp.transfer.test_payloads import STREAM, payload_of
@@ -103,6 +104,39 @@ async def test_deliveries_survive_the_leader(
     assert await client.pipeline(
         f"XREADGROUP GROUP g c STREAMS {A} 0", f"XREADGROUP GROUP g d COUNT 1 STREAMS {A} >"
     ) == [delivery("2-0"), delivery("3-0")]
+
+
+async def deliver_many(servers: JoinedServers) -> None:
+    client = servers.connect(4)
+    await client.ask(*[f"XADD {A} {n} f v" for n in range(1, 101)], f"XGROUP CREATE {A} g 0")
+    await client.ask(f"XREADGROUP GROUP g few COUNT 2 STREAMS {A} >")
+    await client.ask(f"XREADGROUP GROUP g many STREAMS {A} >")
+
+
+async def test_the_next_leader_finishes_the_removal_of_a_consumer(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_small_limits(monkeypatch)
+    await deliver_many(servers)
+    assert await servers.ask(4, f"XGROUP DELCONSUMER {A} g many") == 98
+    assert servers[1].node.keyspace.large.shortened
+    servers.kill(1)
+    for number, level in ((4, "QUORUM"), (2, "ONE"), (3, "ONE")):
+        pending = await servers.ask(number, f"CONSISTENCY {level} XPENDING {A} g")
+        assert pending == [2, "1-0", "2-0", [["few", "2"]]]
+    assert await servers.ask(4, f"XGROUP DELCONSUMER {A} g many") == 0
+    assert await servers.ask(4, f"COPY {A} {{{A}}}copy") == 1
+
+
+async def test_a_group_is_removed_at_once_while_a_node_could_not_finish_the_removal(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert servers.map is not None
+    servers.set_map(replace(servers.map, epoch=servers.map.epoch + 1, protocol=16))
+    use_small_limits(monkeypatch)
+    await deliver_many(servers)
+    assert await servers.ask(4, f"XGROUP DESTROY {A} g") == 1
+    assert not servers[1].node.keyspace.large.shortened
 
 
 @pytest.mark.parametrize("number", [1, 4])

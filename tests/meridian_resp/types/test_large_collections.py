@@ -13,9 +13,11 @@ import trio
 
 from meridian_resp.config.choices import Permission
 from meridian_resp.keyspace import keyspace, value_records
+from meridian_resp.session.context import Context
 from meridian_resp.types.sorted_sets import ordering
 from meridian_resp.types.sorted_sets import value as sorted_sets
 from meridian_resp.types.streams.ids import Timeline
+from meridian_resp.types.streams.value import SLICES_PROTOCOL
 from storage import WriteBatch
 from storage.keys import SYSTEM_PREFIX, owner_of
 from storage.records import encode_tombstone, is_tombstone
@@ -373,6 +375,11 @@ def deliver(server: Server, key: str = "x") -> None:
             server.reply(read("few COUNT 1"), read("many COUNT 9"))
 
 
+def remove_groups_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets XGROUP work without slices, as it does in a cluster with older nodes."""
+    monkeypatch.setattr(Context, "has_protocol", lambda self, version: version < SLICES_PROTOCOL)
+
+
 def undo(server: Server, command: str) -> None:
     """Runs a command in a tick that cannot be logged."""
     server.files.on_call = fail_at(server.files.calls + 1, errno.ENOSPC)
@@ -387,6 +394,7 @@ def undo(server: Server, command: str) -> None:
 def test_pending_entries_leave_with_their_owner_without_a_search_for_each(
     server: Server, monkeypatch: pytest.MonkeyPatch, command: str, left: Any, is_on_disk: bool
 ) -> None:
+    remove_groups_at_once(monkeypatch)
     if is_on_disk:
         keep_on_disk(monkeypatch)
     deliver(server)

@@ -33,7 +33,7 @@ from tests.harness.point_commands import (
     spelled,
 )
 from tests.harness.simulated_server import line, request
-from tests.meridian_resp.types.test_large_collections import Server
+from tests.meridian_resp.types.test_large_collections import Server, remove_groups_at_once
 
 #: No collection of `filling` fits into a quarter of it, but all their parts fit into it.
 CACHE_BYTES = 14_000
@@ -285,6 +285,7 @@ def test_a_read_does_not_sort_many_new_elements_at_once(
 def test_a_tick_does_not_sort_all_tombstones_of_a_large_group(
     server: Server, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
+    remove_groups_at_once(monkeypatch)
     server.reply(*[f"XADD big {number} f v" for number in range(1, 1001)])
     server.reply("XGROUP CREATE big g 0", "XREADGROUP GROUP g c STREAMS big >")
     server = cold(server)
