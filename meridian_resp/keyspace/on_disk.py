@@ -180,6 +180,7 @@ class OnDisk(Generic[D]):
             unloaded.is_applied = False
             unloaded.written = unloaded.summary
             unloaded.part = yield from unloaded.collection.open(stored, unloaded.summary)
+            stored.scanned = 0  # this cost does not recur, so a load would not save it
         part = unloaded.part
         while unloaded.summary.removals:
             summary = yield from slices.remove_slice(part, unloaded.summary)

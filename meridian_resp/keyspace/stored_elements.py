@@ -75,7 +75,7 @@ class StoredElements:
     Attributes:
         database: the database that has the key now. SWAPDB changes it.
         slice_length, read_ahead: numbers of elements, which are lower if the elements are long.
-        scanned: the number of records that scans have read.
+        scanned: the number of records that scans have read since the collection was opened.
     """
 
     def __init__(

@@ -173,6 +173,20 @@ def test_a_collection_that_fits_is_loaded_when_it_is_used_often(server: Server) 
         assert is_whole(server, "h") == (number > 15)
 
 
+def test_opening_a_stream_with_many_acknowledged_entries_is_no_reason_to_load_it(
+    server: Server, loads: list[type[Collection]]
+) -> None:
+    identifiers = " ".join(map(str, range(1, 101)))
+    server.reply(*[f"XADD big {number} f v" for number in identifiers.split()])
+    server.reply("XGROUP CREATE big g 0", "XREADGROUP GROUP g c STREAMS big >")
+    server.reply(f"XACK big g {identifiers}")
+    server = cold(server, 1 << 20)
+    loads.clear()
+    for number in range(101, 110):
+        assert server.reply(f"XADD big {number} f v") == f"{number}-0"
+    assert not loads
+
+
 def test_an_oversized_collection_stays_while_commands_need_it_whole(
     server: Server, loads: list[type[Collection]]
 ) -> None:
