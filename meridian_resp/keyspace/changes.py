@@ -85,8 +85,13 @@ def value_after(
     return Entry(entry.kind, entry.value, change.expire_at_ms, entry.generation)
 
 
-def count_records(old: Live, change: Change, collections: Mapping[int, type[Collection]]) -> int:
-    """Estimates how many records of elements a change writes in one tick, before it is applied."""
+def count_records(
+    old: Live, change: Change, collections: Mapping[int, type[Collection]], *, in_transaction: bool
+) -> int:
+    """Estimates how many records of elements a change writes in one tick, before it is applied.
+
+    In a script or transaction, the next command may write all slices of a `LongRemoval`.
+    """
     if isinstance(change, Entry):
         new = change.value
         is_written = isinstance(new, Collection) and not (change.generation or is_small(new, 0))
@@ -100,7 +105,9 @@ def count_records(old: Live, change: Change, collections: Mapping[int, type[Coll
     is_packed = not old.generation and isinstance(old.value, Collection) and is_small(old.value, 0)
     unwritten = len(old.value) if is_packed else 0
     if isinstance(change, LongRemoval):
-        return unwritten + slices.SLICE_ELEMENTS
+        removed = sum([count for _, count in change.change])
+        is_written_at_once = in_transaction and old.generation and removed < len(old.value)
+        return removed if is_written_at_once else unwritten + slices.SLICE_ELEMENTS
     value = old.value.part if isinstance(old.value, Unloaded) else old.value
     if not isinstance(value, Collection):  # it has expired, so the handler has not opened it
         value = collections[change.kind]()

@@ -324,7 +324,8 @@ class Keyspace:
                 continue
             self.check_length(key)
             if isinstance(change, (Elements, Entry)) and change.kind:
-                count = count_records(database.peek(key), change, state.collections)
+                old, kinds = database.peek(key), state.collections
+                count = count_records(old, change, kinds, in_transaction=state.is_counting)
                 size += count * len(database.storage_key(key))
         if size and state.keeps_expired is None:  # a replica must store what its primary has
             if size > _REPEATED_KEY_BYTES_MAX:

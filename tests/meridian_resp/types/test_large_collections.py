@@ -541,6 +541,41 @@ def test_a_packed_value_of_a_long_key_can_always_shrink(
     assert str(refusal).startswith("ERR key is too long for")
 
 
+@pytest.mark.parametrize(
+    ("filling", "removal", "use"),
+    [
+        ("RPUSH KEY {}", "LTRIM KEY 0 0", "LINDEX KEY 0"),
+        ("ZADD KEY 0 {}", "ZREMRANGEBYRANK KEY 1 -1", "ZRANGE KEY 0 0"),
+        ("XADD KEY * f {}", "XTRIM KEY MAXLEN 1", "XLEN KEY"),
+        ("XGROUP CREATECONSUMER KEY g {}", "XGROUP DESTROY KEY g", "XLEN KEY"),
+    ],
+    ids=lambda text: text.split()[0],
+)
+def test_a_long_removal_from_a_long_key_is_refused_alone_in_a_transaction(
+    limited: Server, monkeypatch: pytest.MonkeyPatch, filling: str, removal: str, use: str
+) -> None:
+    """The next command would write all its slices in the same tick."""
+    use_small_limits(monkeypatch)
+    filling, removal, use = (one.replace("KEY", LONG_KEY) for one in (filling, removal, use))
+    if filling[0] == "X":
+        limited.reply(f"XGROUP CREATE {LONG_KEY} g 0 MKSTREAM")
+    for name in NAMES:
+        limited.reply(filling.format(name))
+    replies = limited.reply("MULTI", "SET other 1", removal, use, "EXEC")
+    assert str(replies).count("ERR key is too long for") == 1
+    assert "ERR" not in str(limited.reply(removal)) + str(limited.reply(use))
+    assert limited.restarted().reply("GET other") == "1"
+
+
+def test_a_transaction_can_remove_all_elements_of_a_long_key(
+    limited: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_small_limits(monkeypatch)
+    for name in NAMES:
+        limited.reply(f"RPUSH {LONG_KEY} {name}")
+    assert limited.reply("MULTI", f"LTRIM {LONG_KEY} 1 0", "EXEC") == ["OK"]
+
+
 @pytest.mark.parametrize("added", [20, 1200])
 @pytest.mark.parametrize("command", ["RENAME s KEY", "COPY s KEY", "SUNIONSTORE KEY s"])
 def test_a_whole_value_for_a_long_key_is_refused_alone_in_a_transaction(
