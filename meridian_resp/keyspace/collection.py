@@ -137,6 +137,11 @@ class Collection(abc.ABC):
         """Returns the estimated memory of a value of this size."""
         return cls.empty_bytes + cls.element_bytes * count + cls.copies * content_bytes
 
+    @classmethod
+    def estimate_content(cls, summary: Summary, left: int) -> int:
+        """Estimates `content_bytes` of the `left` elements that `summary.removals` leave."""
+        return summary.content_bytes * left // summary.count
+
     def memory_bytes(self) -> int:
         return self.estimate(self.count, self.content_bytes)
 
@@ -299,9 +304,8 @@ class Unloaded:
 
     def whole_bytes(self) -> int:
         """Returns the estimated memory of the loaded collection."""
-        left = len(self)
-        content_bytes = self.content_bytes * left // self.count
-        return expiry_bytes(self.expiring) + self.collection.estimate(left, content_bytes)
+        content_bytes = self.collection.estimate_content(self.summary, len(self))
+        return expiry_bytes(self.expiring) + self.collection.estimate(len(self), content_bytes)
 
     def memory_bytes(self) -> int:
         return self._memory_bytes

@@ -184,7 +184,8 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
         return None
     trimming = [b"XTRIM", key, b"MAXLEN", b"%d" % (len(stream.entries) - removed)]
     if isinstance(change, LongRemoval):
-        return None if change.change[0][0] else [trimming]
+        index, _ = change.change[0]
+        return None if index else [trimming]  # other indexes stand for groups and consumers
     edit = change.change
     if isinstance(edit, Edit) and edit.event == "xsetid":
         return _counters(key, stream)

@@ -54,6 +54,7 @@ _COUNTERS: Final = struct.Struct(">16s16sq")
 _GROUP: Final = struct.Struct(">16sq")
 _CONSUMER: Final = struct.Struct(">q")
 _DELIVERY: Final = struct.Struct(">16sqq")
+_PENDING_RECORD_BYTES: Final = _GROUP_KEY_BYTES + ID_BYTES + _DELIVERY.size
 
 
 class PackedStream(msgspec.Struct, array_like=True):
@@ -311,7 +312,7 @@ class Stream(Collection):
     def _note_removed(self, group: ConsumerGroup, pending: Timeline | list[bytes]) -> None:
         prefix = _PENDING + group.tag
         self.count -= len(pending)
-        self.content_bytes -= len(pending) * (len(prefix) + ID_BYTES + _DELIVERY.size)
+        self.content_bytes -= len(pending) * _PENDING_RECORD_BYTES
         if self.changes is not None:
             for item in pending:
                 self.changes[prefix + item[:ID_BYTES]] = None
@@ -334,6 +335,13 @@ class Stream(Collection):
             raise CorruptionError("", None, "a removed range of a stream matches no group")
         return key
 
+    @classmethod
+    def estimate_content(cls, summary: Summary, left: int) -> int:
+        """Pending entries may be far shorter than the average record."""
+        if not any(index for index, _ in summary.removals):
+            return super().estimate_content(summary, left)
+        return max(summary.content_bytes - (summary.count - left) * _PENDING_RECORD_BYTES, 0)
+
     def shorten(self, index: int, count: int, removed: int) -> None:
         """Of a group or consumer, removes pending entries first and its own record last."""
         if not index:
@@ -345,6 +353,7 @@ class Stream(Collection):
         items = _take_deliveries(group, tag, removed)
         self._note_removed(group, items)
         if removed > len(items):
+            # From the front, each slice would pass the holes that earlier ones left in the dict.
             consumers = () if tag else reversed(group.consumers)
             keys = islice(chain((key + one for one in consumers), [key]), removed - len(items))
             self.apply(Edit("", [(one, None) for one in keys]))

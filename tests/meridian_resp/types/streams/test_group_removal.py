@@ -25,7 +25,7 @@ from tests.meridian_resp.types.test_large_collections import (
     remove_groups_at_once,
     undo,
 )
-from tests.meridian_resp.types.test_on_disk import is_whole
+from tests.meridian_resp.types.test_on_disk import cold, is_whole
 
 #: Commands for `server`, with their replies and the number of records that they remove.
 REMOVALS = {
@@ -93,6 +93,32 @@ def test_a_kill_between_any_two_slices_keeps_the_removal(server: Server, command
         assert len(restarted.elements()) == records
 
 
+def test_finishing_a_removal_after_a_restart_needs_no_load(server: Server) -> None:
+    server.reply("XGROUP DESTROY x g")
+    restarted = cold(server)
+    assert restarted.reply("XLEN x") == 100
+    assert not is_whole(restarted, "x")
+
+
+def test_a_group_is_destroyed_in_the_tick_that_has_created_its_stream() -> None:
+    server = Server()
+    adding = [f"XADD x {number} f v" for number in range(1, 1301)]
+    reading = ["XGROUP CREATE x g 0", *["XREADGROUP GROUP g c COUNT 650 STREAMS x >"] * 2]
+    server.ask(server.client, "MULTI", *adding, *reading, "XGROUP DESTROY x g", "EXEC")
+    restarted = server.restarted()
+    assert (restarted.reply("XLEN x"), restarted.reply("XINFO GROUPS x")) == (1300, [])
+
+
+def test_the_entries_count_in_full_during_a_removal(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_small_limits(monkeypatch)
+    server = Server()
+    server.reply(*[f"XADD x {number} f {'v' * 300}" for number in range(1, 101)])
+    server.reply("XGROUP CREATE x g 0", "XREADGROUP GROUP g c STREAMS x >")
+    during = server.reply("XGROUP DESTROY x g", "MEMORY USAGE x")
+    assert server.keyspace.large.shortened
+    assert during == pytest.approx(server.reply("XLEN x", "MEMORY USAGE x"), rel=0.01)
+
+
 @pytest.mark.parametrize("command", REMOVALS)
 def test_a_failed_append_undoes_only_its_own_tick(server: Server, command: str) -> None:
     undo(server, command)
@@ -142,20 +168,18 @@ def test_each_removal_has_one_event(server: Server) -> None:
     assert events == ["xgroup-delconsumer", "xgroup-destroy"]
 
 
-@pytest.mark.parametrize("change", [(0, -1), (0, 1), (200, 0)])
-def test_a_range_that_matches_no_group_removes_nothing(
-    server: Server, change: tuple[int, int]
-) -> None:
-    server.reply("XGROUP DESTROY x g")
+@pytest.mark.parametrize("ranges", [[[1, 22]], [[1, 104]], [[200, 24]], [[3, 1], [0, 1]]])
+def test_invalid_ranges_remove_nothing(server: Server, ranges: list[list[int]]) -> None:
     key, batch = metadata_key(0, b"x"), WriteBatch()
     record = decode_record(server.engine.store.get(key) or b"")
-    *sizes, [[index, count]] = msgspec.msgpack.decode(record.payload[1:])
-    payload = b"\1" + msgspec.msgpack.encode([*sizes, [[index + change[0], count + change[1]]]])
+    *sizes, _ = msgspec.msgpack.decode(record.payload[1:])
+    payload = b"\1" + msgspec.msgpack.encode([*sizes, ranges])
     batch.put(key, encode_record(attrs.evolve(record, payload=payload)))
     server.engine.store.commit(batch)
-    cold = server.restarted()
-    assert "matches no group" in str(cold.reply("XLEN x"))
-    assert cold.elements() == server.elements()
+    restarted = server.restarted()
+    problem = "matches no group" if len(ranges) == 1 else "several removed ranges"
+    assert problem in str(restarted.reply("XLEN x"))
+    assert restarted.elements() == server.elements()
 
 
 def test_the_summary_is_that_of_the_format_document() -> None:
