@@ -126,7 +126,7 @@ def _without_ranges(
         return old
     if not old.generation:
         for index, count in ranges:
-            value.shorten(index, count, count)
+            value.shorten(index, count, by=count)
         return old
     shortened = Unloaded(type(value), Summary.of(value, ranges), value)
     return Entry(old.kind, shortened, old.expire_at_ms, old.generation)

@@ -87,13 +87,13 @@ class Collection(abc.ABC):
         """Removes consecutive elements of a list, sorted set or stream. Call `prepare` first."""
         raise TypeError(f"the elements of a {self.kind.name} have no indexes")
 
-    def shorten(self, index: int, count: int, removed: int) -> None:
-        """Removes `removed` elements of a range in `Summary.removals`. Raises StorageError."""
+    def shorten(self, index: int, count: int, *, by: int) -> None:
+        """Removes `by` elements of a range in `Summary.removals`. Raises StorageError."""
         # Remove the end of the range first, unless the range starts at index 0. A list is then
         # usually shortened at its head or tail, which is fast.
-        start = index + count - removed if index else 0
-        self.prepare_removal(start, removed)
-        self.remove_range(start, removed)
+        start = index + count - by if index else 0
+        self.prepare_removal(start, by)
+        self.remove_range(start, by)
 
     def prepare(self) -> None:
         """Raises NotInMemory if an index, such as the order of a sorted set, is not built yet."""

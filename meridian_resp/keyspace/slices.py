@@ -60,5 +60,5 @@ def remove_slice(value: Collection, summary: Summary) -> Steps[Summary]:
         yield from missing.load
     (index, count), *others = summary.removals
     left = max(count - SLICE_ELEMENTS, 0)
-    value.shorten(index, count, count - left)
+    value.shorten(index, count, by=count - left)
     return Summary.of(value, [(index, left), *others] if left else others)

@@ -37,7 +37,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Slices
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.transfer.restored import ElementCheck, checked_value
-from meridian_resp.types.streams.value import SLICES_PROTOCOL
+from meridian_resp.types.streams.value import GROUP_REMOVAL_PROTOCOL, is_group_removal
 from storage.backups import LogPosition
 from storage.errors import CorruptionError
 from storage.group_state import Slots
@@ -72,7 +72,7 @@ OUTDATED_REPLICA: Final = (
 )
 _OLD_STREAM_NODES: Final = (
     "ERR This stream was saved while a group or consumer was being removed. Restoring it needs"
-    f" protocol version {SLICES_PROTOCOL} of the cluster. Upgrade all nodes first"
+    f" protocol version {GROUP_REMOVAL_PROTOCOL} of the cluster. Upgrade all nodes first"
 )
 #: The elements of an abandoned draft keep their disk space for this time.
 _DRAFT_LIFE_MS: Final = 24 * 3600 * 1000
@@ -219,8 +219,8 @@ def restore_key(context: Context, arguments: list[bytes]) -> Reply:
             return ONE  # the command was repeated
         raise CommandError(_NO_DRAFT)
     if isinstance(live, Entry) and isinstance(live.value, Unloaded) and not is_expired:
-        if live.kind == Kind.STREAM and any(index for index, _ in live.value.summary.removals):
-            context.require_protocol(SLICES_PROTOCOL, _OLD_STREAM_NODES)
+        if live.kind == Kind.STREAM and is_group_removal(live.value.summary.removals):
+            context.require_protocol(GROUP_REMOVAL_PROTOCOL, _OLD_STREAM_NODES)
         prefix = element_prefix(database.storage_key(key), draft) if draft else b""
         steps = _checking(context.keyspace.state.store, database, prefix, live.value, elements)
         compute(context, arguments, (), sys.maxsize if draft else len(elements), steps)

@@ -28,6 +28,7 @@ from meridian_resp.types.streams.value import (
     Edit,
     Stream,
     delivery_of,
+    is_group_removal,
     subject_of,
     words_of,
 )
@@ -184,8 +185,7 @@ def _of_stream(key: bytes, change: Elements, live: Entry) -> list[Words] | None:
         return None
     trimming = [b"XTRIM", key, b"MAXLEN", b"%d" % (len(stream.entries) - removed)]
     if isinstance(change, LongRemoval):
-        index, _ = change.change[0]
-        return None if index else [trimming]  # other indexes stand for groups and consumers
+        return None if is_group_removal(change.change) else [trimming]
     edit = change.change
     if isinstance(edit, Edit) and edit.event == "xsetid":
         return _counters(key, stream)

@@ -34,7 +34,7 @@ from meridian_resp.transfer.payloads import (
 from meridian_resp.transfer.rdb import INDEXES_FIELD
 from meridian_resp.transfer.streams import encode_node, node_length, write_counters_and_groups
 from meridian_resp.types.streams.ids import id_of
-from meridian_resp.types.streams.value import ENTRIES_END, Stream
+from meridian_resp.types.streams.value import ENTRIES_END, Stream, is_group_removal
 from storage.errors import CorruptionError
 from storage.keys import PREFIX_BYTES, element_prefix, is_metadata_key, user_key_of
 from storage.records import HEADER_BYTES, RecordType
@@ -230,10 +230,11 @@ class _Stored:
             rest.load(elements)
             yield b""
         self._count, self._content_bytes = rest.count, rest.content_bytes
-        removed = sum([count for index, count in summary.removals if not index])
-        length = summary.count - rest.count - removed
-        groups = [(index, count) for index, count in summary.removals if index]
-        yield from _with_pauses(_shortening(rest, Summary.of(rest, groups)))
+        removed = summary.count - len(self._unloaded)
+        if is_group_removal(summary.removals):
+            yield from _with_pauses(_shortening(rest, summary))
+            removed = 0
+        length = summary.count - self._count - removed
         per_node, first_id = node_length(summary.count, summary.content_bytes), 0
         yield encode_length(-(-length // per_node))
         node: list[bytes] = []

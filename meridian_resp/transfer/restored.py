@@ -97,7 +97,7 @@ class ElementCheck:
         if isinstance(value, Stream):
             for index, count in summary.removals:
                 if index:
-                    value.check_range(index, count)
+                    value.key_of_range(index, count)
                 else:
                     _require(count <= self._count + len(value.entries), _NO_MATCH)
 

@@ -17,7 +17,7 @@ from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.streams.adding import check_creation, edit, stream_events
 from meridian_resp.types.streams.ids import bound_argument, id_argument
 from meridian_resp.types.streams.value import (
-    SLICES_PROTOCOL,
+    GROUP_REMOVAL_PROTOCOL,
     UNKNOWN,
     ConsumerGroup,
     Edit,
@@ -80,7 +80,7 @@ def named_group(stream: Stream, arguments: list[bytes]) -> ConsumerGroup:
 def _remove(context: Context, key: bytes, stream: Stream, removal: ChangedElement) -> None:
     """Removes a group or consumer. If it has many records, they are deleted later in slices."""
     change = Edit("", [removal])
-    if is_long(stream.count_records(change)) and context.has_protocol(SLICES_PROTOCOL):
+    if is_long(stream.count_records(change)) and context.has_protocol(GROUP_REMOVAL_PROTOCOL):
         ranges = [stream.range_of(removal[0])]
         context.effects.remove_ranges(context.database, key, Kind.STREAM, ranges)
     else:

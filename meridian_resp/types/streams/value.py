@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 #: In place of the number of entries that a group has read.
 UNKNOWN: Final = -1
-#: The first version of the protocol between nodes whose builds can read `Stream.range_of`.
-SLICES_PROTOCOL: Final = 17
+#: The first protocol version in which a summary may have the removal of a group or consumer.
+GROUP_REMOVAL_PROTOCOL: Final = 17
 
 #: The first byte of a key suffix. A state is the counters, a group or a consumer.
 _ENTRY, _STATE, _PENDING = b"\3", b"\4", b"\5"
@@ -145,7 +145,7 @@ class Stream(Collection):
     """
 
     __slots__ = (
-        "_leaving", "_states", "deleted_id", "entries", "entries_added", "groups", "last_id",
+        "_removing_key", "_states", "deleted_id", "entries", "entries_added", "groups", "last_id",
     )  # fmt: skip
 
     kind: ClassVar = Kind.STREAM
@@ -158,8 +158,8 @@ class Stream(Collection):
         self.last_id = self.deleted_id = self.entries_added = 0
         #: The records of the counters, groups and consumers. A group precedes its consumers.
         self._states: dict[bytes, bytes] = {}
-        #: The key suffix of the group or consumer that `shorten` has begun to remove.
-        self._leaving = b""
+        #: Cached result of `key_of_range`, which would otherwise sort all states in each slice.
+        self._removing_key = b""
         self.count = self.content_bytes = 0
         self.changes = None
 
@@ -328,34 +328,34 @@ class Stream(Collection):
         """
         return sum([one < key for one in self._states]), self._count_owned(key)
 
-    def check_range(self, index: int, count: int) -> bytes:
+    def key_of_range(self, index: int, count: int) -> bytes:
         """Returns the key for a result of `range_of`. Raises CorruptionError if there is none."""
         key = sorted(self._states)[index] if index < len(self._states) else b""
         if not key or count != self._count_owned(key):
-            raise CorruptionError("", None, "a removed range of a stream matches no group")
+            raise CorruptionError("", None, "a removed range matches no group or consumer")
         return key
 
     @classmethod
     def estimate_content(cls, summary: Summary, left: int) -> int:
         """Pending entries may be far shorter than the average record."""
-        if not any(index for index, _ in summary.removals):
+        if not is_group_removal(summary.removals):
             return super().estimate_content(summary, left)
         return max(summary.content_bytes - (summary.count - left) * _PENDING_RECORD_BYTES, 0)
 
-    def shorten(self, index: int, count: int, removed: int) -> None:
-        """Of a group or consumer, removes pending entries first and its own record last."""
+    def shorten(self, index: int, count: int, *, by: int) -> None:
+        """Removes the pending entries of a group or consumer first, and its own record last."""
         if not index:
-            super().shorten(index, count, removed)
+            super().shorten(index, count, by=by)
             return
-        key = self._leaving or self.check_range(index, count)
-        self._leaving = key if removed < count else b""
+        key = self._removing_key or self.key_of_range(index, count)
+        self._removing_key = key if by < count else b""
         group, tag = self.groups[key[1:_GROUP_KEY_BYTES]], key[_GROUP_KEY_BYTES:]
-        items = _take_deliveries(group, tag, removed)
+        items = _take_deliveries(group, tag, by)
         self._note_removed(group, items)
-        if removed > len(items):
+        if by > len(items):
             # From the front, each slice would pass the holes that earlier ones left in the dict.
             consumers = () if tag else reversed(group.consumers)
-            keys = islice(chain((key + one for one in consumers), [key]), removed - len(items))
+            keys = islice(chain((key + one for one in consumers), [key]), by - len(items))
             self.apply(Edit("", [(one, None) for one in keys]))
 
     # --- storage ---
@@ -500,6 +500,11 @@ class _StreamPart(Stream):
 def tag_of(name: bytes) -> bytes:
     """Returns the 16 bytes that stand for the name of a group or consumer in records."""
     return hashlib.sha256(name).digest()[:_TAG_BYTES]
+
+
+def is_group_removal(removals: Sequence[tuple[int, int]]) -> bool:
+    """Returns whether the removed range of a stream is a group or consumer, and not entries."""
+    return any(index for index, _ in removals)
 
 
 def subject_of(suffix: bytes) -> tuple[bytes, bytes, int | None]:

@@ -17,7 +17,7 @@ from meridian_resp.session.context import Context
 from meridian_resp.types.sorted_sets import ordering
 from meridian_resp.types.sorted_sets import value as sorted_sets
 from meridian_resp.types.streams.ids import Timeline
-from meridian_resp.types.streams.value import SLICES_PROTOCOL
+from meridian_resp.types.streams.value import GROUP_REMOVAL_PROTOCOL
 from storage import WriteBatch
 from storage.keys import SYSTEM_PREFIX, owner_of
 from storage.records import encode_tombstone, is_tombstone
@@ -377,7 +377,7 @@ def deliver(server: Server, key: str = "x") -> None:
 
 def remove_groups_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lets XGROUP work without slices, as it does in a cluster with older nodes."""
-    monkeypatch.setattr(Context, "has_protocol", lambda self, version: version < SLICES_PROTOCOL)
+    monkeypatch.setattr(Context, "has_protocol", lambda _, asked: asked < GROUP_REMOVAL_PROTOCOL)
 
 
 def undo(server: Server, command: str) -> None:
