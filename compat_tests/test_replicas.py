@@ -322,7 +322,8 @@ def test_a_replica_with_too_few_databases_does_not_run(linked: Linked, tmp_path:
 
 def test_a_slow_replica_gets_the_last_writes_of_a_stopping_server(tmp_path: Path) -> None:
     """An acknowledgement that arrives after the close would reset the connection."""
-    master = meridian_server(tmp_path, "--shutdown-timeout", "600")
+    no_pings = "--repl-ping-replica-period", "3600"  # a PING would increase the offset
+    master = meridian_server(tmp_path, "--shutdown-timeout", "600", *no_pings)
     master.start()
     with ExitStack() as stack:
         stack.callback(master.kill)

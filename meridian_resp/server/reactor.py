@@ -466,6 +466,8 @@ class Reactor:
             self._cluster.forwarding.stop()
         self.begin_tick()
         replicas = self._close_unless_lagging(self._sessions.all())
+        self._turns.pressure_s = 0.0  # a parked replica could not acknowledge
+        self._turns.release_parked(self._turns.started_s)
         self.end_tick()
         if self._output.has_unsynced:
             await self._engine.sync()
@@ -492,6 +494,7 @@ class Reactor:
                         self._receive([(number, event)])
             while self.received:
                 self._turns.take(*self.received.popleft())
+            self._turns.run_only(replicas)  # the last acknowledgement may be in a backlog
             replicas = self._close_unless_lagging(replicas)
             self.end_tick()
             lingering.close_finished()

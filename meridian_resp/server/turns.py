@@ -18,7 +18,7 @@ from meridian_resp.protocol.requests import ProtocolError
 from meridian_resp.server.dispatch import TURN_OUTPUT_BYTES_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container
 
     from meridian_resp.config.settings import Settings
     from meridian_resp.server.dispatch import Dispatcher
@@ -239,6 +239,12 @@ class Turns:
         session.is_waiting = False
         self.execute(session, backlog, at)
         self._end_input(session)
+
+    def run_only(self, sessions: Container[Session]) -> None:
+        """Drops all other sessions from the run queue for good, and gives the rest a turn."""
+        self.run_queue = deque([session for session in self.run_queue if session in sessions])
+        for _ in range(len(self.run_queue)):
+            self.run_next()
 
     def resume(self, session: Session) -> None:
         """Continues with a session's commands after its long command has ended."""

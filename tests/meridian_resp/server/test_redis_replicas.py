@@ -19,6 +19,7 @@ from meridian_resp.transfer.propagation import REWRITES
 from meridian_resp.types.hashes.value import FieldUpdate, Hash
 from storage.records import WriteBatch, encode_tombstone
 from tests.harness.failing_files import FailWhile, fail_at
+from tests.harness.memory_io import MemoryIo
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
 
 if TYPE_CHECKING:
@@ -539,3 +540,30 @@ async def test_a_connection_that_has_sent_sync_cannot_write_during_a_pause(
     replica.send("SET a 1")
     await trio.sleep(1)
     assert parse(await client.ask("EXISTS a")) == 0
+
+
+@pytest.mark.parametrize("is_parked", [False, True], ids=["idle disk", "back-pressure"])
+@pytest.mark.parametrize("earlier", [0, 5000])
+async def test_a_stopping_server_reads_the_last_of_many_acknowledgements(
+    autojump_clock: MockClock, earlier: int, is_parked: bool
+) -> None:
+    server = SimulatedServer(io=MemoryIo(trio.current_time))
+    async with trio.open_nursery() as storage_nursery:
+        await storage_nursery.start(server.engine.run)
+        server.open_node()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(server.node.run)
+            replica = await attach(server, "PSYNC ? -1")
+            await connect(server).ask("SET last write")
+            nursery.cancel_scope.cancel()
+        if is_parked:
+            server.node.turns.pressure_s = 0.01
+            server.node.turns.park(*server.node.redis_replicas.sessions())
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = server.settings.shutdown_timeout_s
+            nursery.start_soon(server.reactor.drain)
+            assert await replica.commands() == ["SET last write"]
+            offsets = [0] * earlier + [server.node.redis_replicas.offset]
+            replica.client.send(b"".join([request("REPLCONF", "ACK", str(at)) for at in offsets]))
+        assert replica.client.is_closed
+        storage_nursery.cancel_scope.cancel()
