@@ -8,9 +8,13 @@ from msgspec.structs import replace
 from trio.abc import Clock
 
 from tests.harness.collection_model import use_small_limits
+from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.simulated_server import request
+from tests.meridian_resp.routing.test_disk_space import TAG, follow, save
 from tests.meridian_resp.transfer.test_payloads import STREAM, payload_of
+from tests.meridian_resp.types.streams.test_group_removal import records_left
+from tests.sim.replication.maps import Maps
 
 A, B, _ = KEYS.values()
 
@@ -106,11 +110,11 @@ async def test_deliveries_survive_the_leader(
     ) == [delivery("2-0"), delivery("3-0")]
 
 
-async def deliver_many(servers: JoinedServers) -> None:
+async def deliver_many(servers: JoinedServers, key: str = A) -> None:
     client = servers.connect(4)
-    await client.ask(*[f"XADD {A} {n} f v" for n in range(1, 101)], f"XGROUP CREATE {A} g 0")
-    await client.ask(f"XREADGROUP GROUP g few COUNT 2 STREAMS {A} >")
-    await client.ask(f"XREADGROUP GROUP g many STREAMS {A} >")
+    await client.ask(*[f"XADD {key} {n} f v" for n in range(1, 101)], f"XGROUP CREATE {key} g 0")
+    await client.ask(f"XREADGROUP GROUP g few COUNT 2 STREAMS {key} >")
+    await client.ask(f"XREADGROUP GROUP g many STREAMS {key} >")
 
 
 async def test_the_next_leader_finishes_the_removal_of_a_consumer(
@@ -126,6 +130,28 @@ async def test_the_next_leader_finishes_the_removal_of_a_consumer(
         assert pending == [2, "1-0", "2-0", [["few", "2"]]]
     assert await servers.ask(4, f"XGROUP DELCONSUMER {A} g many") == 0
     assert await servers.ask(4, f"COPY {A} {{{A}}}copy") == 1
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+async def test_a_snapshot_brings_the_removal_of_a_consumer_to_a_new_leader(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, is_split: bool
+) -> None:
+    use_small_limits(monkeypatch)
+    await deliver_many(servers, TAG)
+    servers[1].node.expiry.is_active = False  # so no slice runs
+    await servers.ask(1, f"XGROUP DELCONSUMER {TAG} g many")
+    await save(servers)
+    maps = Maps.starting_with(servers.map)
+    if is_split:
+        maps.split(1)
+    maps.move(max(maps.newest.partitions) if is_split else 1, map(node_id, (4, 2, 3)))
+    await follow(servers, maps)
+    await servers.settle()
+    assert servers[4].serving.replicas.transfers.installed
+    assert records_left(servers[4]) == 99
+    for number, level in ((1, "ALL"), (2, "ONE")):
+        pending = await servers.ask(number, f"CONSISTENCY {level} XPENDING {TAG} g")
+        assert pending == [2, "1-0", "2-0", [["few", "2"]]]
 
 
 async def test_a_group_is_removed_at_once_while_a_node_could_not_finish_the_removal(

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterator
-from itertools import pairwise
+from functools import partial
+from itertools import islice, pairwise
 from typing import Any
 
 import attrs
@@ -12,13 +13,20 @@ import msgspec
 import pytest
 import trio
 
+from compat_tests.raw_client import parse
+from meridian_resp.transfer.rdb import Key
 from storage import WriteBatch
-from storage.keys import metadata_key
+from storage.filenames import table_name
+from storage.keys import SYSTEM_PREFIX, is_metadata_key, metadata_key
 from storage.records import decode_record, encode_record
-from tests.harness.collection_model import use_small_limits
+from storage.roll_forward import LoggedBatch, roll_forward
+from tests.harness.collection_model import parsed, use_small_limits
+from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.documents import hex_example
 from tests.harness.failing_files import fail_at
 from tests.harness.on_disk import keep_on_disk
+from tests.harness.simulated_server import SimulatedServer, request
+from tests.meridian_resp.server.test_replaying import Replica
 from tests.meridian_resp.types.test_large_collections import (
     Server,
     deliver,
@@ -35,6 +43,7 @@ REMOVALS = {
     "XGROUP DELCONSUMER x g many": (90, 91),
     "XGROUP DELCONSUMER x h few": (10, 11),
 }
+ONE_OF_EACH = ["XGROUP DESTROY x g", "XGROUP DELCONSUMER x g many"]
 STATE = "XINFO STREAM x FULL COUNT 0"
 
 
@@ -59,6 +68,19 @@ def slices_of(server: Server) -> Iterator[None]:
         yield
         server.keyspace.large.clean_up()
         server.reactor.end_tick()
+
+
+def run_slices(server: Server, count: int) -> None:
+    for _ in islice(slices_of(server), count + 1):
+        pass
+
+
+def records_left(server: SimulatedServer) -> int:
+    """Returns the length of the pending removal in the stored summary of the only key."""
+    records = server.engine.store.scan(b"", SYSTEM_PREFIX)
+    (record,) = [record for key, record in records if is_metadata_key(key)]
+    *_, removals = msgspec.msgpack.decode(decode_record(record).payload[1:])
+    return sum([count for _, count in removals])
 
 
 @pytest.fixture(params=["in memory", "on disk"])
@@ -91,6 +113,81 @@ def test_a_kill_between_any_two_slices_keeps_the_removal(server: Server, command
         restarted = server.restarted()
         assert restarted.reply("XLEN x", STATE) == expected
         assert len(restarted.elements()) == records
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+def test_a_point_in_time_between_two_slices_has_the_removal(server: Server, command: str) -> None:
+    def is_after(offset: int, batch: LoggedBatch) -> bool:
+        return batch.end_offset > offset
+
+    server.reply(command)
+    points = [(server.engine.appended_offset, records_left(server)) for _ in slices_of(server)]
+    for offset, left in (points[0], points[20]):
+        files = CrashableFileSystem()
+        list(roll_forward(None, [server.files], files, partial(is_after, offset)))
+        restored = Server(files)
+        assert records_left(restored) == left > 0
+        assert restored.reply("XLEN x", STATE) == state_after(command)
+
+
+@pytest.mark.parametrize("is_newest", [True, False])
+def test_a_lost_table_with_slices_brings_no_group_back(server: Server, is_newest: bool) -> None:
+    """The slices run again, unless a newer summary counts them as done."""
+    server = Server(server.files.process_clone(), level0_compaction_tables=5)
+    server.reply("XGROUP DESTROY x g")
+    for _ in range(3):
+        run_slices(server, 5)
+        trio.run(server.compact)
+    files = server.files.process_clone()
+    numbers = [number for number in range(100) if files.exists(table_name(number))]
+    number = numbers[-1 if is_newest else -2]
+    files.unlink(table_name(number))
+
+    async def accept_loss() -> None:
+        async with SimulatedServer(files=files).engine.maintenance() as tables:
+            await tables.accept_loss(number, keep_doubtful=True)
+
+    trio.run(accept_loss)
+    repaired = Server(files)
+    if is_newest:
+        assert records_left(repaired) > records_left(server) > 0
+        assert repaired.reply("XLEN x", STATE) == state_after("XGROUP DESTROY x g")
+    else:
+        assert "matches no group" in str(repaired.reply("XLEN x"))
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+@pytest.mark.parametrize("copying", ["COPY x y", "RENAME x y", "DUMP x"])
+def test_a_copy_after_a_restart_has_the_removal(
+    server: Server, command: str, copying: str
+) -> None:
+    server.reply(command)
+    run_slices(server, 5)
+    server = server.restarted()
+    assert records_left(server)
+    reply = server.ask(server.client, copying)
+    if copying == "DUMP x":
+        server.ask(server.client, request("RESTORE", "y", 0, parse(reply)))
+    assert server.restarted().reply("XINFO STREAM y FULL COUNT 0") == state_after(command)
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_replica_finishes_the_removal_before_the_next_command(
+    server: Server, command: str, restarts: bool
+) -> None:
+    later = "XGROUP CREATE x new 0", "XCLAIM x h many 0 1 TIME 5 RETRYCOUNT 2 FORCE JUSTID"
+    replica, payload = Replica(), parse(server.ask(server.client, "DUMP x"))
+    trio.run(replica.load, [Key(0, b"x", None, payload)], b"library")
+    trio.run(replica.apply, command)
+    replica.server.node.keyspace.large.clean_up()
+    replica.server.reactor.end_tick()
+    if restarts:
+        replica = Replica(replica.server.files.process_clone())
+    assert 0 < records_left(replica.server) < REMOVALS[command][1]
+    trio.run(replica.apply, *later)
+    restarted = Replica(replica.server.files.process_clone())
+    assert parsed(restarted.ask(STATE)) == [state_after(command, *later)]
 
 
 def test_finishing_a_removal_after_a_restart_needs_no_load(server: Server) -> None:
