@@ -22,7 +22,9 @@ _ELEMENT_GROUPS: Final = (
     Group.HASH, Group.LIST, Group.SET, Group.SORTED_SET, Group.GEO, Group.STREAM, Group.SCRIPTING,
     Group.JSON,
 )  # fmt: skip
-_ELEMENT_COMMANDS: Final = frozenset({"copy", "move", "rename", "renamenx", "sort", "sort_ro"})
+_ELEMENT_COMMANDS: Final = frozenset({
+    "copy", "dump", "move", "rename", "renamenx", "sort", "sort_ro",
+})  # fmt: skip
 #: Commands that do not load a large collection, besides those of streams (keyspace/on_disk.py).
 _OPENING_COMMANDS: Final = frozenset({
     "hdel", "hexists", "hget", "hincrby", "hincrbyfloat", "hlen", "hmget", "hmset", "hscan",

@@ -251,6 +251,20 @@ def test_other_keys_are_served_while_commands_on_the_stream_wait(server: Server)
     assert server.finish(server.slow) == ["101-0"]
 
 
+@pytest.mark.parametrize("removal", ["XGROUP DESTROY x g", "XTRIM x MAXLEN 1"])
+def test_other_keys_are_served_before_a_transaction_with_dump(
+    server: Server, removal: str
+) -> None:
+    """The export reads a key in this way if MEMORY USAGE, which omits the removal, is low."""
+    server.reply(removal)
+    restarted = server.restarted()
+    restarted.slow.send(b"MULTI\r\nDUMP x\r\nEXEC\r\n")
+    assert restarted.begin(restarted.client, "GET other") == [None]
+    assert records_left(restarted)
+    restarted.step()
+    assert restarted.slow.take().endswith(restarted.ask(restarted.client, "DUMP x"))
+
+
 def test_a_blocked_consumer_learns_that_its_group_is_gone(server: Server) -> None:
     assert server.begin(server.slow, "XREADGROUP GROUP g few BLOCK 0 STREAMS x >") == []
     server.reply("XGROUP DESTROY x g")
