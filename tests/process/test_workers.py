@@ -555,6 +555,9 @@ def test_more_workers_evict_no_keys_that_fit(tmp_path: Path) -> None:
     with server.running(2, *limit), server.client() as client:
         wait_until(lambda: server.own_keys(2) > 500, 90, "the new worker has keys")
         assert client.exists(*values) == len(values)
+        # The writes below would slow down the remaining moves.
+        wait_until(lambda: server.own_keys(2) > 1100, 90, "the new worker has its part")
+        assert client.exists(*values) == len(values)
 
         def has_equal_parts() -> bool:
             client.mset({f"more:{number}": bytes(1000) for number in range(5000)})
