@@ -198,9 +198,10 @@ def _summary_of(encoded: bytes, kind: int) -> Summary:
         raise CorruptionError("", None, f"a collection can't be decoded: {failure}") from None
     end = left = summary.count
     for index, count in summary.removals:
-        if not 0 <= index < index + count <= end or kind not in _SHORTENED_KINDS:
+        start = min(index, 1) if kind == Kind.STREAM else index  # see `Stream.range_of`
+        if not 0 <= start < start + count <= end or kind not in _SHORTENED_KINDS:
             raise CorruptionError("", None, "a collection has an invalid removed range")
-        end, left = index, left - count
+        end, left = start, left - count
     if kind == Kind.STREAM and len(summary.removals) > 1:
         raise CorruptionError("", None, "a stream has several removed ranges")
     if summary.expiries is not None:

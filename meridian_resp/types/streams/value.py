@@ -27,6 +27,7 @@ from meridian_resp.keyspace.stored_elements import existing
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.types.streams.ids import ID_BYTES, ID_MAX, Timeline, format_id, id_of
 from meridian_resp.types.streams.stored_entries import StoredEntries
+from storage.codec import checksum
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ _COUNTERS: Final = struct.Struct(">16s16sq")
 _GROUP: Final = struct.Struct(">16sq")
 _CONSUMER: Final = struct.Struct(">q")
 _DELIVERY: Final = struct.Struct(">16sqq")
+_CHECKSUMS: Final = 1 << 32
 _PENDING_RECORD_BYTES: Final = _GROUP_KEY_BYTES + ID_BYTES + _DELIVERY.size
 
 
@@ -322,16 +324,19 @@ class Stream(Collection):
     def range_of(self, key: bytes) -> tuple[int, int]:
         """Returns the item of `Summary.removals` that removes the group or consumer with this key.
 
-        The index is its place among the states in the order of their keys. That is never 0, which
-        stands for the first entries. The count is the number of its records. Both stay valid while
-        `shorten` removes these records, because all of them sort after the key.
+        The index has its position among the sorted states, and a checksum of the key, because a
+        lost record would shift the positions. The index is never 0, which stands for the first
+        entries. The count is the number of its records. Both stay valid while `shorten` removes
+        these records, because all of them sort after the key.
         """
-        return sum([one < key for one in self._states]), self._count_owned(key)
+        position = sum([one < key for one in self._states])
+        return position * _CHECKSUMS + checksum(key), self._count_owned(key)
 
     def key_of_range(self, index: int, count: int) -> bytes:
         """Returns the key for a result of `range_of`. Raises CorruptionError if there is none."""
-        key = sorted(self._states)[index] if index < len(self._states) else b""
-        if not key or count != self._count_owned(key):
+        position, key_checksum = divmod(index, _CHECKSUMS)
+        key = sorted(self._states)[position] if 0 < position < len(self._states) else b""
+        if not key or (key_checksum, count) != (checksum(key), self._count_owned(key)):
             raise CorruptionError("", None, "a removed range matches no group or consumer")
         return key
 

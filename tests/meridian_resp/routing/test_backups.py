@@ -25,6 +25,7 @@ from tests.harness.joined_servers import Client, JoinedServers, joined
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import TAG, save
 from tests.meridian_resp.routing.test_migrate import Change, hand_over, move, split
+from tests.meridian_resp.types.streams.test_group_removal import index_of
 from tests.sim.replication.maps import Maps
 
 SLOT = slot_of(TAG.encode())
@@ -227,21 +228,17 @@ async def test_a_large_key_is_restored_across_a_change(
 
 
 @pytest.mark.parametrize(
-    ("protocol", "removal", "problem"),
-    [
-        (17, [1, 3], ""),
-        (16, [1, 3], "needs protocol version 17"),
-        (17, [1, 2], "matches no group"),
-    ],
+    ("protocol", "count", "problem"),
+    [(17, 3, ""), (16, 3, "needs protocol version 17"), (17, 2, "matches no group")],
 )
 async def test_a_stream_is_restored_without_the_group_that_was_being_removed(
-    servers: JoinedServers, autojump_clock: Clock, protocol: int, removal: list[int], problem: str
+    servers: JoinedServers, autojump_clock: Clock, protocol: int, count: int, problem: str
 ) -> None:
     await servers.ask(4, f"XADD {TAG} 1 f {'x' * 2000}", f"XGROUP CREATE {TAG} g 0")
     record, elements = await large_value(servers, f"XREADGROUP GROUP g c STREAMS {TAG} >")
     decoded = decode_record(record)
     *sizes, _ = msgspec.msgpack.decode(decoded.payload[1:])
-    payload = b"\1" + msgspec.msgpack.encode([*sizes, [removal]])
+    payload = b"\1" + msgspec.msgpack.encode([*sizes, [[index_of(1, b"g"), count]]])
     record = encode_record(attrs.evolve(decoded, payload=payload))
     servers.set_map(replace(servers.map, protocol=protocol, epoch=servers.map.epoch + 1))
     reply = await servers.ask(4, request("MERIDIAN", "RESTORE-KEY", TAG, 0, record, *elements))

@@ -12,13 +12,15 @@ import attrs
 import msgspec
 import pytest
 import trio
+from crc32c import crc32c
 
 from compat_tests.raw_client import parse
 from meridian_resp.transfer.rdb import Key
+from meridian_resp.types.streams.value import tag_of
 from storage import WriteBatch
 from storage.filenames import table_name
 from storage.keys import SYSTEM_PREFIX, is_metadata_key, metadata_key
-from storage.records import decode_record, encode_record
+from storage.records import decode_record, encode_record, encode_tombstone
 from storage.roll_forward import LoggedBatch, roll_forward
 from tests.harness.collection_model import parsed, use_small_limits
 from tests.harness.crashable_files import CrashableFileSystem
@@ -73,6 +75,11 @@ def slices_of(server: Server) -> Iterator[None]:
 def run_slices(server: Server, count: int) -> None:
     for _ in islice(slices_of(server), count + 1):
         pass
+
+
+def index_of(position: int, group: bytes) -> int:
+    """Returns the index of a group's removal, as the format document describes it."""
+    return position * 2**32 + crc32c(b"\4" + tag_of(group))
 
 
 def records_left(server: SimulatedServer) -> int:
@@ -279,7 +286,32 @@ def test_each_removal_has_one_event(server: Server) -> None:
     assert events == ["xgroup-delconsumer", "xgroup-destroy"]
 
 
-@pytest.mark.parametrize("ranges", [[[1, 22]], [[1, 104]], [[200, 24]], [[3, 1], [0, 1]]])
+def test_a_lost_record_does_not_turn_the_removal_against_another_consumer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    use_small_limits(monkeypatch)
+    server = Server()
+    server.reply(*[f"XADD x {number} f v" for number in range(1, 101)], "XGROUP CREATE x g 0")
+    lost, removed, kept = sorted([b"a", b"b", b"c"], key=tag_of)
+    server.reply(f"XGROUP CREATECONSUMER x g {lost.decode()}")
+    for name in (removed, kept):
+        server.reply(f"XREADGROUP GROUP g {name.decode()} COUNT 50 STREAMS x >")
+    server.reply(f"XGROUP DELCONSUMER x g {removed.decode()}")
+    stored, batch = server.engine.store.scan(b"", SYSTEM_PREFIX), WriteBatch()
+    batch.put(next(key for key, _ in stored if key.endswith(tag_of(lost))), encode_tombstone(0))
+    server.engine.store.commit(batch)
+    restarted = server.restarted()
+    assert "matches no group" in str(restarted.reply("XLEN x"))
+    assert restarted.elements() == server.elements()
+
+
+@pytest.mark.parametrize(
+    "ranges",
+    [
+        [[index_of(22, b"h"), 102]], [[index_of(22, b"h"), 104]], [[index_of(22, b"g"), 103]],
+        [[index_of(200, b"h"), 103]], [[crc32c(b"\4"), 1]], [[index_of(22, b"h"), 103], [0, 1]],
+    ],
+)  # fmt: skip
 def test_invalid_ranges_remove_nothing(server: Server, ranges: list[list[int]]) -> None:
     key, batch = metadata_key(0, b"x"), WriteBatch()
     record = decode_record(server.engine.store.get(key) or b"")
