@@ -86,7 +86,8 @@ def be_refused(foreign: ClusterProcess, target: ClusterProcess) -> None:
 def test_strangers_change_nothing_and_are_counted(tmp_path: Path) -> None:
     seed = int(os.environ.get("FORGED_SEED", "1"))
     http_port = free_port()
-    common = (*PATIENT, "--cluster-secret", "right")
+    # A rebalance would change the owners of slots, too.
+    common = (*PATIENT, "--cluster-secret", "right", "--auto-rebalance", "no")
     with cluster_of(tmp_path, 2, options=common) as nodes:
         nodes[0].stop()
         nodes[0].options = (*common, "--http-port", str(http_port))
