@@ -48,7 +48,12 @@ def test_a_rename_without_memory_loses_no_key(tmp_path: Path, command: bytes) ->
         assert client.ask("PING") == b"+PONG"  # the buffers of SET are freed after its reply
         _leave_room(server, 20 << 20)
         client.socket.sendall(command)
-        reply = client.socket.recv(200)
+        client.socket.settimeout(120)  # a process cannot end while a thread waits for the disk
+        try:
+            reply = client.socket.recv(200)
+        except TimeoutError:
+            server.stop(signal.SIGKILL)
+            pytest.fail("the server has neither answered nor ended:\n" + "".join(server.log))
         if not reply:
             assert server.wait_end() == 1
 
