@@ -198,7 +198,8 @@ def _summary_of(encoded: bytes, kind: int) -> Summary:
         raise CorruptionError("", None, f"a collection can't be decoded: {failure}") from None
     end = left = summary.count
     for index, count in summary.removals:
-        start = min(index, 1) if kind == Kind.STREAM else index  # see `Stream.range_of`
+        # The index of a group or consumer is not an offset. At least the counters precede it.
+        start = min(index, 1) if kind == Kind.STREAM else index
         if not 0 <= start < start + count <= end or kind not in _SHORTENED_KINDS:
             raise CorruptionError("", None, "a collection has an invalid removed range")
         end, left = start, left - count

@@ -55,7 +55,8 @@ _COUNTERS: Final = struct.Struct(">16s16sq")
 _GROUP: Final = struct.Struct(">16sq")
 _CONSUMER: Final = struct.Struct(">q")
 _DELIVERY: Final = struct.Struct(">16sqq")
-_CHECKSUMS: Final = 1 << 32
+#: The index of a removed group or consumer has its checksum in the lowest 32 bits.
+_POSITION_FACTOR: Final = 1 << 32
 _PENDING_RECORD_BYTES: Final = _GROUP_KEY_BYTES + ID_BYTES + _DELIVERY.size
 
 
@@ -330,11 +331,11 @@ class Stream(Collection):
         these records, because all of them sort after the key.
         """
         position = sum([one < key for one in self._states])
-        return position * _CHECKSUMS + checksum(key), self._count_owned(key)
+        return position * _POSITION_FACTOR + checksum(key), self._count_owned(key)
 
     def key_of_range(self, index: int, count: int) -> bytes:
         """Returns the key for a result of `range_of`. Raises CorruptionError if there is none."""
-        position, key_checksum = divmod(index, _CHECKSUMS)
+        position, key_checksum = divmod(index, _POSITION_FACTOR)
         key = sorted(self._states)[position] if 0 < position < len(self._states) else b""
         if not key or (key_checksum, count) != (checksum(key), self._count_owned(key)):
             raise CorruptionError("", None, "a removed range matches no group or consumer")
