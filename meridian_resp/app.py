@@ -48,7 +48,7 @@ from meridian_resp.routing.slot_data import SlotData
 from meridian_resp.server.cluster_history import ClusterHistory
 from meridian_resp.server.cluster_serving import ClusterParts
 from meridian_resp.server.command_table import renamed_table
-from meridian_resp.server.faults import run_watched
+from meridian_resp.server.faults import run_watched, watching_threads
 from meridian_resp.server.http_wiring import reachable_host, serve_http
 from meridian_resp.server.io import Io, Listener, SocketListener, SystemIo, listen_tcp, listen_unix
 from meridian_resp.server.logs import Log, drop_unwritten_output, set_up_logging
@@ -108,10 +108,11 @@ def main(settings: Settings, assignment: Assignment | None = None) -> int:
     raise_open_files_limit()
     code = 1
     try:
-        if settings.workers and assignment is None:
-            code = trio.run(run_watched, lambda: run_workers(settings, log, supervisor))
-        else:
-            code = trio.run(run_watched, lambda: run(settings, table, supervisor, assignment))
+        with watching_threads():
+            if settings.workers and assignment is None:
+                code = trio.run(run_watched, lambda: run_workers(settings, log, supervisor))
+            else:
+                code = trio.run(run_watched, lambda: run(settings, table, supervisor, assignment))
     except* (StorageError, OSError, ClusterError) as group:
         for cause in _causes(group):
             text = _text(cause)

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, TypeVar
+import logging
+from itertools import count
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import trio
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+logger = logging.getLogger(__name__)
+
 Result = TypeVar("Result")
+
+#: If no thread can be started: the pause between attempts, and when to warn and to give up.
+_RETRY_S: Final = 0.01
+_WARN_AT_ATTEMPT: Final = 100
+_ATTEMPTS_MAX: Final = 3000
 
 
 class BlockingRunner(Protocol):
@@ -29,6 +38,9 @@ async def run_in_thread(
 
     An exception that passes through Trio's thread code is left in a reference cycle with the
     variables of all its frames. A server never frees those, so the exception bypasses that code.
+
+    Raises:
+        RuntimeError: for about 30 s, no thread was idle and the system refused to start one.
     """
     results: list[Result] = []
     errors: list[Exception] = []
@@ -39,7 +51,21 @@ async def run_in_thread(
         except Exception as error:
             errors.append(error)
 
-    await trio.to_thread.run_sync(call, abandon_on_cancel=abandon_on_cancel, limiter=limiter)
+    for attempt in count(1):
+        try:
+            await trio.to_thread.run_sync(
+                call, abandon_on_cancel=abandon_on_cancel, limiter=limiter
+            )
+            break
+        except RuntimeError:  # from Thread.start, because `call` raises nothing
+            if attempt == _ATTEMPTS_MAX:
+                raise
+        if attempt == _WARN_AT_ATTEMPT:
+            logger.warning(
+                "No thread can be started, so file operations wait. "
+                "Raise the limit on processes (ulimit -u, pids.max) or on memory (ulimit -v)"
+            )
+        await trio.sleep(_RETRY_S)
     if errors:
         raise errors.pop()
     return results.pop()

@@ -48,9 +48,19 @@ def pytest_configure() -> None:
     faults._abort = _fail_test
 
 
-def _fail_test(reason: str, failure: Exception | None = None) -> NoReturn:
+def _fail_test(reason: str, failure: BaseException | None = None) -> NoReturn:
     """A server in this process must not end pytest, which would report nothing."""
     raise pytest.fail.Exception(f"the server ends: {reason}") from failure
+
+
+@pytest.fixture
+def no_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Trio has no idle thread and cannot start one, as at a limit on processes."""
+
+    def refuse(*arguments: object) -> NoReturn:
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr("trio._threads.start_thread_soon", refuse)
 
 
 def pytest_collection_finish() -> None:

@@ -38,7 +38,7 @@ async def look_up(host: str) -> tuple[str, ...]:
     """Returns the IP addresses of a host; empty if the lookup fails."""
     try:
         found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError) as failure:  # UnicodeError: an invalid name
+    except (OSError, UnicodeError, RuntimeError) as failure:  # also an invalid name, or no thread
         logger.debug("No address of %s: %s", host, failure)
         return ()
     return tuple(dict.fromkeys(str(entry[4][0]) for entry in found))

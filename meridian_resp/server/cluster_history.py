@@ -24,6 +24,7 @@ from cluster.metadata.views import SlotView
 from cluster.overview import Event
 from cluster.slots import SlotSet
 from meridian_resp.session.cluster_port import ClusterPort
+from storage.blocking import run_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -47,13 +48,13 @@ class ClusterHistory:
     async def run(self, directory: Path) -> None:
         """Loads the earlier events, and records new ones until cancelled."""
         path = directory / FILE_NAME
-        self._events += await trio.to_thread.run_sync(_load, path)
+        self._events += await run_in_thread(_load, path)
         while True:
             await trio.sleep(INTERVAL_S)
             if new := [Event(self._now_ms(), text) for text in self._changes()]:
                 self._events[:] = (self._events + new)[-EVENTS_MAX:]
                 data = msgspec.json.Encoder().encode_lines(self._events)
-                await trio.to_thread.run_sync(_save, path, data)
+                await run_in_thread(_save, path, data)
 
     def _changes(self) -> Iterator[str]:
         current = self._port.map()

@@ -9,7 +9,11 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable, Callable
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from queue import SimpleQueue
 from typing import NoReturn
 
 import trio
@@ -19,7 +23,7 @@ from meridian_resp.errors import PartlyApplied
 logger = logging.getLogger(__name__)
 
 
-def report_fault(failure: Exception, place: str) -> None:
+def report_fault(failure: BaseException, place: str) -> None:
     """Logs an unexpected exception. Ends the process if the data in memory may be inconsistent."""
     # Not subclasses: lupa raises one when a script reaches its own memory limit.
     if MemoryError in (type(failure), type(failure.__cause__)):
@@ -66,7 +70,34 @@ async def run_watched(serve: Callable[[], Awaitable[int]]) -> int:
     return code
 
 
-def _abort(reason: str, failure: Exception | None = None) -> NoReturn:
+@contextmanager
+def watching_threads() -> Iterator[None]:
+    """Passes the uncaught exceptions of threads and finalizers to `report_fault`.
+
+    If a new thread gets no memory for its first Python frame, `Thread.start` never returns, and
+    so the event loop stops. Such a thread cannot run a hook that is written in Python either. The
+    hook therefore only fills a queue, and a thread that already runs reports the exception.
+    """
+    uncaught: SimpleQueue[sys.UnraisableHookArgs | threading.ExceptHookArgs | None] = SimpleQueue()
+
+    def watch() -> None:
+        while event := uncaught.get():
+            report_fault(event.exc_value or event.exc_type(), "a thread or finalizer")
+            del event  # its traceback keeps the variables of all its frames
+
+    watcher = threading.Thread(target=watch, name="faults")
+    watcher.start()
+    hooks = sys.unraisablehook, threading.excepthook
+    sys.unraisablehook = threading.excepthook = uncaught.put
+    try:
+        yield
+    finally:
+        sys.unraisablehook, threading.excepthook = hooks
+        uncaught.put(None)
+        watcher.join()
+
+
+def _abort(reason: str, failure: BaseException | None = None) -> NoReturn:
     try:
         logger.critical("Meridian ends immediately: %s", reason)
         if failure is not None:  # separately, because a traceback needs more memory

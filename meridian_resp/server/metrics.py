@@ -34,6 +34,7 @@ from meridian_resp.server.cluster_report import ClusterReport
 from meridian_resp.server.metric_rows import SERVER_ROWS, STORAGE_ROWS
 from meridian_resp.session.statistics import DURATION_BOUNDS_S, CommandStatistics, ServerStatistics
 from storage import StorageStatistics
+from storage.blocking import run_in_thread
 from storage.statistics import COMPACTION_BUCKETS_S, LevelStatistics
 
 _SLICE_SAMPLES: Final = 100
@@ -93,7 +94,7 @@ async def render_metrics(collector: Collector, accept: str) -> tuple[bytes, str]
             parts.append(part)
             await trio.lowlevel.checkpoint()
     # The process collector reads a directory with an entry per client.
-    parts.append(await trio.to_thread.run_sync(_encoded_process, encode))
+    parts.append(await run_in_thread(_encoded_process, encode))
     return b"".join(parts), content_type
 
 

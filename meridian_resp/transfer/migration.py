@@ -177,7 +177,7 @@ class _Migration:
                 raise OSError
             with trio.fail_after(self._timeout_s):
                 stream = await trio.open_tcp_stream(host.decode(), port)
-        except (OSError, UnicodeError, trio.TooSlowError):
+        except (OSError, UnicodeError, RuntimeError, trio.TooSlowError):  # a lookup needs a thread
             self._failure = "IOERR error or timeout connecting to the client"
             return
         async with stream:

@@ -217,7 +217,8 @@ class WorkerPool:
                     stdout=subprocess.PIPE,
                     pass_fds=(self.shares.descriptor,),
                 )
-            except OSError as error:  # Python was removed, or the limit of processes is reached
+            # Python was removed, or a limit allows no process, or no thread that would start it.
+            except (OSError, RuntimeError) as error:
                 raise WorkerError("start", str(error)) from error
         worker = _Worker(process)
         self._processes_started += 1

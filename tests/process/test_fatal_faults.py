@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import resource
+import select
 import signal
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -29,6 +31,19 @@ def apply(self, change, original=Set.apply):
     return original(self, change)
 
 Set.apply = apply
+"""
+#: Once the file exists, a method of each new thread raises an error.
+FAILING_THREADS = """
+import os, threading, trio
+
+def fail(self, original=threading.Thread.{method}):
+    if os.path.exists({file!r}):
+        print("a thread fails", flush=True)
+        raise {error}
+    return original(self)
+
+threading.Thread.{method} = fail
+trio._core._thread_cache.IDLE_TIMEOUT = 0  # each call needs a new thread
 """
 
 
@@ -85,21 +100,58 @@ def test_a_sort_that_repeats_a_long_value_does_not_end_the_server(tmp_path: Path
 
 
 def test_a_bug_between_two_effects_loses_no_element(tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text(PLANTED_BUG)
-    path = os.pathsep.join([str(tmp_path), str(Path(__file__).parents[2])])
-    server = launch(tmp_path / "data", environment={"PYTHONPATH": path})
-    try:
-        server.wait_ready()
-        with server.connect() as client:
-            assert (client.ask("SADD from a b"), client.ask("SADD to c")) == (b":2", b":1")
-            client.send("SMOVE from to a")
-            reply = client.socket.recv(200)
-    finally:
-        server.stop(signal.SIGKILL)
+    with _running_with(PLANTED_BUG, tmp_path) as server, server.connect() as client:
+        assert (client.ask("SADD from a b"), client.ask("SADD to c")) == (b":2", b":1")
+        client.send("SMOVE from to a")
+        reply = client.socket.recv(200)
 
     with running(tmp_path / "data") as restarted, restarted.connect() as client:
         assert (client.ask("SCARD from"), client.ask("SCARD to"), reply) == (b":2", b":1", b"")
     assert "ZeroDivisionError" in "".join(server.log)
+
+
+@pytest.mark.parametrize("method", ["_bootstrap", "run"], ids=["at_its_start", "with_a_job"])
+def test_a_thread_that_dies_without_memory_ends_the_server(tmp_path: Path, method: str) -> None:
+    trigger = tmp_path / "trigger"
+    patch = FAILING_THREADS.format(method=method, error="MemoryError", file=str(trigger))
+    with _running_with(patch, tmp_path) as server:
+        trigger.touch()
+        assert server.wait_end() == 1
+    assert "Meridian ends immediately: it is out of memory" in "".join(server.log)
+
+
+def test_a_write_waits_while_no_thread_can_start(tmp_path: Path) -> None:
+    trigger = tmp_path / "trigger"
+    patch = FAILING_THREADS.format(method="start", error="RuntimeError", file=str(trigger))
+    with _running_with(patch, tmp_path) as server, server.connect() as client:
+        assert client.ask("CONFIG SET appendfsync always") == b"+OK"
+        trigger.touch()
+        _wait_for_line(server, "a thread fails")
+        client.send("SET key value")
+        _wait_for_line(server, "No thread can be started")
+        assert not select.select([client.socket], [], [], 0)[0], "answered without an fsync"
+        trigger.unlink()
+        assert client.reply() == b"+OK"
+        assert server.stop() == 0
+
+
+@contextmanager
+def _running_with(patch: str, directory: Path) -> Iterator[ServerProcess]:
+    """A server that runs this code first. Its data is in the subdirectory `data`."""
+    (directory / "sitecustomize.py").write_text(patch)
+    path = os.pathsep.join([str(directory), str(Path(__file__).parents[2])])
+    server = launch(directory / "data", environment={"PYTHONPATH": path})
+    try:
+        server.wait_ready()
+        yield server
+    finally:
+        if server.process.returncode is None:
+            server.stop(signal.SIGKILL)
+
+
+def _wait_for_line(server: ServerProcess, text: str) -> None:
+    assert server.process.stdout is not None
+    assert any(text in line for line in server.process.stdout), f"it ended without {text!r}"
 
 
 def _leave_room(server: ServerProcess, room_bytes: int) -> None:

@@ -9,6 +9,7 @@ import weakref
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from storage.blocking import run_in_thread, run_inline
 
@@ -24,6 +25,25 @@ async def test_errors_come_through() -> None:
     for run in (run_inline, run_in_thread):
         with pytest.raises(ZeroDivisionError):
             await run(divmod, 1, 0)
+
+
+async def test_a_call_gives_up_if_no_thread_starts(
+    no_threads: None, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.raises(RuntimeError, match="can't start new thread"):
+        await run_in_thread(int)
+    assert trio.current_time() == pytest.approx(30, abs=1)
+    assert len(caplog.records) == 1
+
+
+async def test_a_call_that_raises_a_runtime_error_is_not_repeated() -> None:
+    errors = [RuntimeError("second"), RuntimeError("first")]
+
+    def fail() -> None:
+        raise errors.pop()
+
+    with pytest.raises(RuntimeError, match="first"):
+        await run_in_thread(fail)
 
 
 async def test_a_failed_call_frees_its_arguments_without_the_collector() -> None:

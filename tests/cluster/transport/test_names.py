@@ -71,3 +71,7 @@ async def test_the_system_resolver_finds_this_machine(host: str) -> None:
 async def test_an_impossible_name_has_no_address() -> None:
     assert await look_up("a" * 300) == ()
     assert await look_up("a..b") == ()
+
+
+async def test_a_lookup_without_a_thread_finds_no_address(no_threads: None) -> None:
+    assert await look_up("localhost") == ()

@@ -92,3 +92,11 @@ async def test_a_key_that_expires_before_it_is_sent_keeps_an_expiry(
         await target.streams[0].send_all(b"+OK\r\n" * 2)
         assert await client.take() == OK
         assert b"RESTORE\r\n$1\r\nk\r\n$1\r\n1\r\n" in await target.last_requests()
+
+
+async def test_a_key_stays_if_no_thread_can_look_up_the_target(no_threads: None) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET k v")
+        assert (await client.ask("MIGRATE localhost 1 k 0 5000")).startswith(b"-IOERR")
+        assert await client.ask("EXISTS k") == b":1\r\n"

@@ -219,6 +219,11 @@ async def test_a_worker_that_does_not_start_properly_fails_the_job(tmp_path):
             nursery.cancel_scope.cancel()
 
 
+async def test_a_job_fails_if_no_thread_can_start_its_worker(pool, tmp_path, no_threads):
+    with pytest.raises(WorkerError, match="can't start new thread"):
+        await pool.execute(flush_job(tmp_path))
+
+
 async def test_jobs_beyond_the_queue_limit_are_refused(pool, tmp_path):
     job = await endless_job(tmp_path, pool)
     async with trio.open_nursery() as nursery:
