@@ -120,6 +120,10 @@ def main(settings: Settings, assignment: Assignment | None = None) -> int:
                 text += f". Make room on the disk of {settings.dir}, then start again"
             logger.critical("Meridian cannot run: %s", text)
             supervisor.status(f"Cannot run: {text}")
+    except* Exception as group:  # Python would report it only on standard error, not in `logfile`
+        text = "it is out of memory" if group.subgroup(MemoryError) else "an internal error"
+        logger.critical("Meridian cannot run: %s", text, exc_info=group)
+        supervisor.status(f"Cannot run: {text}")
     return code
 
 

@@ -32,6 +32,14 @@ def apply(self, change, original=Set.apply):
 
 Set.apply = apply
 """
+FAILING_TASK = """
+from storage.disk_space import DiskSpace
+
+async def run(self):
+    raise {error}
+
+DiskSpace.run = run
+"""
 #: Once the file exists, a method of each new thread raises an error.
 FAILING_THREADS = """
 import os, threading, trio
@@ -135,12 +143,30 @@ def test_a_write_waits_while_no_thread_can_start(tmp_path: Path) -> None:
         assert server.stop() == 0
 
 
-@contextmanager
-def _running_with(patch: str, directory: Path) -> Iterator[ServerProcess]:
-    """A server that runs this code first. Its data is in the subdirectory `data`."""
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [("MemoryError", "it is out of memory"), ("ZeroDivisionError", "an internal error")],
+)
+def test_the_logfile_says_why_a_task_has_ended_the_server(
+    tmp_path: Path, error: str, reason: str
+) -> None:
+    log = tmp_path / "server.log"
+    server = _launch_with(FAILING_TASK.format(error=error), tmp_path, "--logfile", str(log))
+    assert server.wait_end() == 1
+    _, found, traceback = log.read_text().partition(f"Meridian cannot run: {reason}")
+    assert found and error in traceback
+
+
+def _launch_with(patch: str, directory: Path, *options: str) -> ServerProcess:
+    """Starts a server that runs this code first. Its data is in the subdirectory `data`."""
     (directory / "sitecustomize.py").write_text(patch)
     path = os.pathsep.join([str(directory), str(Path(__file__).parents[2])])
-    server = launch(directory / "data", environment={"PYTHONPATH": path})
+    return launch(directory / "data", *options, environment={"PYTHONPATH": path})
+
+
+@contextmanager
+def _running_with(patch: str, directory: Path) -> Iterator[ServerProcess]:
+    server = _launch_with(patch, directory)
     try:
         server.wait_ready()
         yield server
