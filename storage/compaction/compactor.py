@@ -174,13 +174,10 @@ class Compactor:
         See salvage.py. None if the table is not in use. Must not be called while `run` is running.
         Raises the same errors as `accept_loss`.
         """
-        while self._way_around() is not None:
-            await self.step()
-        found = self._tables.version.find(number)
-        if found is None:
+        if self._tables.version.find(number) is None:
             return None
-        table, older = self._tables.table(number), self._tables.below(found[0])
-        loss = table.loss()
+        loss, level = await self._isolate(number)
+        table, older = self._tables.table(number), self._tables.below(level)
         keys = (key for part in loss.ranges for key in doubtful(table, part, older))
         return loss, Counter(map(keyspace_id_of, keys))
 
@@ -198,16 +195,11 @@ class Compactor:
             OSError: the new table could not be written.
         """
         tables = self._tables
-        while self._way_around() is not None:
-            await self.step()
-        found = tables.version.find(number)
-        assert found is not None, number
-        level, _ = found
-        damaged = tables.table(number)
+        loss, level = await self._isolate(number)
         left = salvage(
             tables.files,
-            damaged,
-            damaged.loss().ranges,
+            tables.table(number),
+            loss.ranges,
             None if keep_doubtful else tables.below(level),
             await self._installer.new_numbers(),
             self.options.table_options(level),
@@ -236,6 +228,19 @@ class Compactor:
         if job is not None:
             await self._compact(job)
         return job is not None
+
+    async def _isolate(self, number: int) -> tuple[Loss, int]:
+        """Sets a damaged table aside; returns its loss and its new level.
+
+        The table is read first, because only known damage moves it. In level 0, older tables
+        would not be below it.
+        """
+        loss = self._tables.table(number).loss()
+        while self._way_around() is not None:
+            await self.step()
+        found = self._tables.version.find(number)
+        assert found is not None, number
+        return loss, found[0]
 
     def _way_around(self) -> VersionEdit | None:
         """Returns an edit that sets a damaged table aside, or undoes that after a repair."""

@@ -123,6 +123,17 @@ def test_a_lost_table_is_given_up(
     assert main(["verify", str(tmp_path)]) == 0
 
 
+def test_older_records_are_counted_if_no_server_has_found_the_damage(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Both tables are still in level 0 then."""
+    trio.run(fill, tmp_path)
+    newest = max(tmp_path.glob("*.sst"))
+    damage(newest, 10)
+    assert main(["sstable", "repair", str(newest)]) == 1
+    assert "some of 5 older ones" in capsys.readouterr().err
+
+
 def test_sound_tables_need_no_repair(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     trio.run(fill, tmp_path)
     newest = max(tmp_path.glob("*.sst"))
