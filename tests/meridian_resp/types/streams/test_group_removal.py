@@ -15,6 +15,7 @@ import trio
 from crc32c import crc32c
 
 from compat_tests.raw_client import parse
+from meridian_resp.server.replaying import CannotApply
 from meridian_resp.transfer.rdb import Key
 from meridian_resp.types.streams.value import tag_of
 from storage import WriteBatch
@@ -27,7 +28,7 @@ from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.documents import hex_example
 from tests.harness.failing_files import fail_at
 from tests.harness.on_disk import keep_on_disk
-from tests.harness.simulated_server import SimulatedServer, request
+from tests.harness.simulated_server import SimulatedServer, line, request
 from tests.meridian_resp.server.test_replaying import Replica
 from tests.meridian_resp.types.test_large_collections import (
     Server,
@@ -88,6 +89,30 @@ def records_left(server: SimulatedServer) -> int:
     (record,) = [record for key, record in records if is_metadata_key(key)]
     *_, removals = msgspec.msgpack.decode(decode_record(record).payload[1:])
     return sum([count for _, count in removals])
+
+
+def replica_during(server: Server, command: str) -> Replica:
+    """Returns a replica that has applied a removal, and deleted its first slice."""
+    replica = Replica()
+    load_snapshot(replica, server)
+    trio.run(replica.server.compact)
+    trio.run(replica.apply, command)
+    replica.server.node.keyspace.large.clean_up()
+    replica.server.reactor.end_tick()
+    return replica
+
+
+def load_snapshot(replica: Replica, server: Server) -> None:
+    payload = parse(server.ask(server.client, "DUMP x"))
+    trio.run(replica.load, [Key(0, b"x", None, payload)], b"library")
+
+
+def with_damaged_deliveries(files: CrashableFileSystem) -> CrashableFileSystem:
+    """Returns a copy of a disk whose only table has a damaged block of pending entries of g."""
+    files = files.process_clone()
+    (name,) = [name for name in files.names() if name.endswith(".sst")]
+    files.open_append(name).write_at(files.size(name) * 2 // 3, b"damage")
+    return files
 
 
 @pytest.fixture(params=["in memory", "on disk"])
@@ -184,17 +209,79 @@ def test_a_replica_finishes_the_removal_before_the_next_command(
     server: Server, command: str, restarts: bool
 ) -> None:
     later = "XGROUP CREATE x new 0", "XCLAIM x h many 0 1 TIME 5 RETRYCOUNT 2 FORCE JUSTID"
-    replica, payload = Replica(), parse(server.ask(server.client, "DUMP x"))
-    trio.run(replica.load, [Key(0, b"x", None, payload)], b"library")
-    trio.run(replica.apply, command)
-    replica.server.node.keyspace.large.clean_up()
-    replica.server.reactor.end_tick()
+    replica = replica_during(server, command)
     if restarts:
         replica = Replica(replica.server.files.process_clone())
     assert 0 < records_left(replica.server) < REMOVALS[command][1]
     trio.run(replica.apply, *later)
     restarted = Replica(replica.server.files.process_clone())
     assert parsed(restarted.ask(STATE)) == [state_after(command, *later)]
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+def test_a_snapshot_ends_the_removal_on_a_replica(server: Server, command: str) -> None:
+    """The new primary still has the group and the consumer."""
+    replica = replica_during(server, command)
+    replica.client.send(line(STATE))
+    replica.server.tick()
+    assert not replica.client.take()
+    load_snapshot(replica, server)
+    replica.server.node.keyspace.large.clean_up()
+    replica.server.reactor.end_tick()
+    assert parsed(replica.ask()) == [state_after()]
+    assert parsed(Replica(replica.server.files.process_clone()).ask(STATE)) == [state_after()]
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+def test_a_read_that_finishes_the_removal_keeps_the_position_of_a_replica(
+    server: Server, command: str
+) -> None:
+    """Otherwise the replica would need a snapshot after its next restart."""
+    before = replica_during(server, command)
+    replica = Replica(before.server.files.process_clone())
+    replica.server.pass_s(60)
+    assert parsed(replica.ask(STATE)) == [state_after(command)]
+    restarted = Replica(replica.server.files.process_clone())
+    assert not records_left(restarted.server)
+    assert restarted.numbered.position == before.numbered.position
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+def test_a_promoted_replica_gives_the_same_names_no_old_entries(
+    server: Server, command: str
+) -> None:
+    later = "XGROUP CREATE x g 95", "XREADGROUP GROUP g many STREAMS x >"
+    replica = Replica(replica_during(server, command).server.files.process_clone())
+    assert replica.ask("REPLICAOF NO ONE") == b"+OK\r\n"
+    assert records_left(replica.server)
+    replica.ask(*later)
+    restarted = Server(replica.server.files.process_clone())
+    assert restarted.reply(STATE) == state_after(command, *later)
+
+
+@pytest.mark.parametrize("command", ONE_OF_EACH)
+def test_a_damaged_block_stops_the_removal_but_not_del(server: Server, command: str) -> None:
+    trio.run(server.compact)
+    server.reply(command)
+    run_slices(server, 5)
+    damaged = Server(with_damaged_deliveries(server.files))
+    for one in ("XLEN x", "XGROUP CREATE x g 0", "XREAD BLOCK 0 STREAMS x $", "COPY x y"):
+        assert "checksum does not match" in str(damaged.reply(one))
+    assert "checksum does not match" in str(damaged.reply("MULTI", "XPENDING x g", "EXEC"))
+    assert not damaged.keyspace.large.clean_up() and not damaged.keyspace.state.changes
+    assert damaged.reply("DEL x") == 1
+    fill(damaged)
+    assert damaged.restarted().reply(STATE) == state_after()
+
+
+def test_a_snapshot_replaces_a_damaged_removal_on_a_replica(server: Server) -> None:
+    commands = "XGROUP DESTROY x g", "XGROUP CREATE x g 0"
+    replica = Replica(with_damaged_deliveries(replica_during(server, commands[0]).server.files))
+    with pytest.raises(CannotApply, match="checksum does not match"):
+        trio.run(replica.apply, commands[1])
+    server.reply(*commands)
+    load_snapshot(replica, server)
+    assert parsed(replica.ask(STATE)) == [state_after(*commands)]
 
 
 def test_finishing_a_removal_after_a_restart_needs_no_load(server: Server) -> None:
