@@ -271,8 +271,10 @@ class Database:
         """Updates `fields_due_ms`, the counts and the index after a change of a cached hash."""
         assert not isinstance(entry.value, bytes)
         fields = entry.value.take_unlogged() if isinstance(entry.value, Collection) else None
-        if fields and self.state.on_fields_expired is not None:  # a snapshot may have got them
-            self.state.on_fields_expired(self, key, fields)
+        if fields:
+            self.state.counters.expired_fields += len(fields)
+            if self.state.on_fields_expired is not None:  # a snapshot may have got them
+                self.state.on_fields_expired(self, key, fields)
         before, after = entry.fields_due_ms, entry.value.first_expiry_ms
         entry.fields_due_ms = after
         if not entry.expire_at_ms and bool(before) != bool(after):

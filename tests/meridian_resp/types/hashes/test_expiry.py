@@ -156,6 +156,18 @@ def test_an_expired_field_is_invisible(command: str, reply: Any, is_paused: bool
     assert not is_paused or client.database.state.changes == changes
 
 
+def test_a_field_that_was_hidden_during_a_pause_is_counted_once_it_is_logged() -> None:
+    client = Client()
+    client.ask("CLIENT PAUSE 9000 WRITE")
+    client.server.pass_s(1)
+    assert client.ask("HLEN h") == 1
+    assert "expired_subkeys:0\r\n" in client.ask("INFO stats")
+    client.ask("CLIENT UNPAUSE")
+    for _ in range(2):
+        assert client.ask("HLEN h") == 1
+        assert "expired_subkeys:1\r\n" in client.ask("INFO stats")
+
+
 def test_a_full_disk_delays_only_the_logging() -> None:
     client = Client()
     fault = FailWhile(errno.ENOSPC, lambda operation, name: name.endswith(".wal"))
