@@ -252,6 +252,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "A push inside of an array confuses clients. Redis changed this in 7.2, too.",
     ),
     KnownDifference(
+        "silence-in-transactions",
+        "CLIENT REPLY OFF or SKIP in a transaction",
+        "EXEC returns an array that lacks some of its elements",
+        "EXEC has no reply, unless CLIENT REPLY ON follows in the transaction. After SKIP, both "
+        "servers also omit the reply of the command after EXEC",
+        "A client would take later replies for the missing elements.",
+    ),
+    KnownDifference(
         "access-time",
         "OBJECT IDLETIME, OBJECT FREQ, TOUCH",
         "kept for each key in memory, set by reads and writes",
@@ -598,6 +606,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "small lists and sets are not `listpack`, and scripts have no `os.clock`. But SSCAN "
         "returns a small set in one call, as in 7.2",
         "Clients use field expiry and client-side caching only if the version is at least 7.4.",
+    ),
+    KnownDifference(
+        "later-behaviour",
+        "XREADGROUP without new entries, and BLPOP, WAIT or XREAD BLOCK in a script",
+        "the read neither creates its consumer nor resets `idle`, and scripts cannot call these "
+        "commands. Redis 7.2 has changed both",
+        "as in 7.0, although it reports version 7.4.0. So a consumer that polls an empty stream "
+        "can have a large `idle`",
+        "Commands that 7.0 has are tested against 7.0.",
     ),
     KnownDifference(
         "pause",

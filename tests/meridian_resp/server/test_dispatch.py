@@ -308,6 +308,15 @@ def test_client_reply_skip() -> None:
     assert server.ask(client, *sent) == b"$1\r\n1\r\n" + PONG
 
 
+def test_client_reply_in_a_transaction_leaves_no_incomplete_array() -> None:
+    server, client = server_and_client()
+    queued = b"+OK\r\n" + b"+QUEUED\r\n" * 2
+    assert server.ask(client, "MULTI", "CLIENT REPLY SKIP", "INCR a", "EXEC") == queued
+    assert server.ask(client, "INCR a", "INCR a") == b":3\r\n"
+    assert server.ask(client, "MULTI", "CLIENT REPLY OFF", "INCR a", "EXEC") == queued
+    assert server.ask(client, "CLIENT REPLY ON", "INCR a") == b"+OK\r\n:5\r\n"
+
+
 def test_quit_without_replies_closes() -> None:
     """QUIT ends the connection although its reply is off."""
     server, client = server_and_client()
