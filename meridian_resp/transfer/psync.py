@@ -8,6 +8,7 @@ and a thread writes the commands that follow to another one, while the snapshot 
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import select
@@ -297,4 +298,5 @@ class Backlog:
 
 def printable(data: bytes, length_max: int = 200) -> str:
     """Returns the first bytes as one line of ASCII."""
-    return data[:length_max].decode("latin-1").encode("unicode_escape").decode()
+    # `str.encode` would import the codec, which fails if no descriptor is free.
+    return codecs.unicode_escape_encode(data[:length_max].decode("latin-1"))[0].decode()

@@ -41,6 +41,18 @@ def test_clients_leave_files_for_writes(
         assert "".join(server.log).count("Clients are refused") == 1
 
 
+def test_a_replica_without_a_free_descriptor_keeps_running(tmp_path: Path) -> None:
+    """It must not import a module to report why its link is down."""
+    with running(tmp_path) as server, server.connect() as client:
+        assert client.ask("PING") == b"+PONG"
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (0, hard))
+        assert client.ask("REPLICAOF 127.0.0.1 1") == b"+OK"
+        assert server.process.stdout is not None
+        assert any("The link to the primary is down" in line for line in server.process.stdout)
+        assert client.ask("PING") == b"+PONG"
+
+
 def _fill(server: ServerProcess, connections: ExitStack, count: int) -> None:
     """Checks that exactly this number of further clients is accepted."""
     for _ in range(count):
