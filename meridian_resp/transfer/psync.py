@@ -222,8 +222,13 @@ class Backlog:
         self.applied = 0
 
     def __enter__(self) -> Backlog:
+        """Raises OSError if a limit allows no further descriptor or thread."""
         self._wakeup = os.eventfd(0)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            os.close(self._wakeup)
+            raise OSError(str(error)) from None
         return self
 
     def __exit__(self, *exception: object) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import signal
 import socket
@@ -650,6 +651,22 @@ def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
             peer.sendall(bytes(11))
             with pytest.raises(LinkError, match="--backlog-max"):
                 ring.take(10)
+
+
+def test_a_backlog_without_a_thread_fails_and_keeps_no_descriptor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(thread: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
+        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"), "Redis")
+        with closing(source), monkeypatch.context() as patch:
+            patch.setattr("threading.Thread.start", refuse)
+            before = set(os.listdir("/proc/self/fd"))
+            with pytest.raises(OSError, match="new thread"), Backlog(source, file, 10, ""):
+                pass
+            assert set(os.listdir("/proc/self/fd")) <= before
 
 
 def test_held_expiry_can_be_restored_later(single: redis.Redis) -> None:
