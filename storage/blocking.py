@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from itertools import count
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import trio
@@ -17,8 +16,8 @@ Result = TypeVar("Result")
 
 #: If no thread can be started: the pause between attempts, and when to warn and to give up.
 _RETRY_S: Final = 0.01
-_WARN_AT_ATTEMPT: Final = 100
-_ATTEMPTS_MAX: Final = 3000
+_WARN_AFTER_S: Final = 1.0
+_WAIT_S_MAX: Final = 30.0
 
 
 class BlockingRunner(Protocol):
@@ -51,16 +50,21 @@ async def run_in_thread(
         except Exception as error:
             errors.append(error)
 
-    for attempt in count(1):
+    refused_at_s, has_warned = None, False
+    while True:
         try:
             await trio.to_thread.run_sync(
                 call, abandon_on_cancel=abandon_on_cancel, limiter=limiter
             )
             break
         except RuntimeError:  # from Thread.start, because `call` raises nothing
-            if attempt == _ATTEMPTS_MAX:
+            if refused_at_s is None:
+                refused_at_s = trio.current_time()
+            waited_s = trio.current_time() - refused_at_s
+            if waited_s >= _WAIT_S_MAX:
                 raise
-        if attempt == _WARN_AT_ATTEMPT:
+        if waited_s >= _WARN_AFTER_S and not has_warned:
+            has_warned = True
             logger.warning(
                 "No thread can be started, so file operations wait. "
                 "Raise the limit on processes (ulimit -u, pids.max) or on memory (ulimit -v)"

@@ -36,6 +36,22 @@ async def test_a_call_gives_up_if_no_thread_starts(
     assert len(caplog.records) == 1
 
 
+async def test_a_busy_event_loop_does_not_prolong_the_wait_for_a_thread(
+    no_threads: None, mock_clock: MockClock
+) -> None:
+    async def run_long_ticks() -> None:
+        while True:
+            mock_clock.jump(0.1)
+            await trio.lowlevel.checkpoint()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run_long_ticks)
+        with pytest.raises(RuntimeError, match="can't start new thread"):
+            await run_in_thread(int)
+        nursery.cancel_scope.cancel()
+    assert trio.current_time() == pytest.approx(30, abs=2)
+
+
 async def test_a_call_that_raises_a_runtime_error_is_not_repeated() -> None:
     errors = [RuntimeError("second"), RuntimeError("first")]
 
