@@ -121,7 +121,7 @@ def main(settings: Settings, assignment: Assignment | None = None) -> int:
             logger.critical("Meridian cannot run: %s", text)
             supervisor.status(f"Cannot run: {text}")
     except* Exception as group:  # Python would report it only on standard error, not in `logfile`
-        text = "it is out of memory" if group.subgroup(MemoryError) else "an internal error"
+        text = _reason(group)
         logger.critical("Meridian cannot run: %s", text, exc_info=group)
         supervisor.status(f"Cannot run: {text}")
     return code
@@ -134,6 +134,15 @@ def _causes(failure: BaseException) -> Iterator[BaseException]:
             yield from _causes(inner)
     else:
         yield failure
+
+
+def _reason(group: ExceptionGroup[Exception]) -> str:
+    """Distinguishes a shortage of memory or threads from a bug."""
+    if group.subgroup(MemoryError):
+        return "it is out of memory"
+    if any(str(cause) == "can't start new thread" for cause in _causes(group)):
+        return "no thread can be started"
+    return "an internal error"
 
 
 def _text(failure: BaseException) -> str:

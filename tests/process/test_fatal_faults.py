@@ -157,6 +157,14 @@ def test_the_logfile_says_why_a_task_has_ended_the_server(
     assert found and error in traceback
 
 
+def test_a_lack_of_threads_is_not_reported_as_a_bug(tmp_path: Path) -> None:
+    error = 'RuntimeError("can\'t start new thread")'
+    patch = FAILING_THREADS.format(method="start", error=error, file=str(tmp_path))
+    server = _launch_with(patch, tmp_path)
+    assert server.wait_end() == 1
+    assert "Meridian cannot run: no thread can be started" in "".join(server.log)
+
+
 def _launch_with(patch: str, directory: Path, *options: str) -> ServerProcess:
     """Starts a server that runs this code first. Its data is in the subdirectory `data`."""
     (directory / "sitecustomize.py").write_text(patch)
