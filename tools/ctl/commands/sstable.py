@@ -126,7 +126,7 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
         )
         if not options.accept_loss:
             raise Failure(
-                f"{text}. Nothing was changed. Restore the file, or repeat the command with "
+                f"{text}. No record was changed. Restore the file, or repeat the command with "
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
         found_line = Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful})

@@ -113,7 +113,7 @@ def test_a_lost_table_is_given_up(
     assert main(["sstable", "repair", str(newest)]) == 1
     complaint = capsys.readouterr().err
     assert f"{newest.name}: 5 records cannot be read, in slots 2592 to 14915" in complaint
-    assert "some of 9 older ones. Nothing was changed" in complaint
+    assert "some of 9 older ones. No record was changed" in complaint
     assert main(["sstable", "repair", "--accept-loss", choice, str(newest)]) == 0
     left = len(expected) - expected.count(None)
     assert f"{left} keys are left" in capsys.readouterr().out
