@@ -11,7 +11,7 @@ import trio
 
 from cluster.identity import Endpoint
 from cluster.overview import own_datacenters
-from cluster.placement.planning import live_members, predecessor
+from cluster.placement.planning import predecessor
 from cluster.transport.network import listen_failure
 from meridian_resp.commands.cluster.meridian_documents import unserved, why_no_map
 from meridian_resp.commands.cluster.meridian_values import JsonObject
@@ -158,7 +158,8 @@ class Readiness:
         own_id = node.cluster.own_id
         local, members = {own_id}, replicas.map.members
         if node.settings.workers:  # a probe asks only one worker, but all have lost the disk
-            live = live_members(replicas.map, node.cluster.members()).intersection(members)
+            # Only the map says which nodes have joined. Gossip can bring that news 30 s later.
+            live = members.keys() & {it.node for it in node.cluster.members() if it.status.is_live}
             local |= {it for it in live if members[it].machine == members[own_id].machine}
         for new in sorted(local):
             if old := predecessor(replicas.map, new):
