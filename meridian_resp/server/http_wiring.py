@@ -158,7 +158,7 @@ class Readiness:
         own_id = node.cluster.own_id
         local, members = {own_id}, replicas.map.members
         if node.settings.workers:  # a probe asks only one worker, but all have lost the disk
-            # Only the map says which nodes have joined. Gossip can bring that news 30 s later.
+            # Not `live_members`: gossip can confirm a join up to 30 s after the map has it.
             live = members.keys() & {it.node for it in node.cluster.members() if it.status.is_live}
             local |= {it for it in live if members[it].machine == members[own_id].machine}
         for new in sorted(local):

@@ -232,8 +232,8 @@ class Compactor:
     async def _isolate(self, number: int) -> tuple[Loss, int]:
         """Sets a damaged table aside; returns its loss and its new level.
 
-        The table is read first, because only known damage moves it. In level 0, older tables
-        would not be below it.
+        The table is read first, because only known damage moves it. If it stayed in level 0,
+        `TableSet.below` would miss the older tables of that level.
         """
         loss = self._tables.table(number).loss()
         while self._way_around() is not None:

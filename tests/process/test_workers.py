@@ -702,7 +702,7 @@ def test_a_machine_that_lost_its_disk_is_ready_when_all_workers_are(tmp_path: Pa
             lost.wait_logged("Ready. Connect with")
         stack.enter_context(new.running(2, "--machine", "c", *options))
         replace(1)
-        with suppress(AssertionError):
+        with suppress(AssertionError):  # the assertion below shows the actual reply
             wait_until(lambda: "c-worker-2" in readiness(), 15, "it waits for the second worker")
         assert "c-worker-2" in readiness()
         replace(2)
