@@ -168,6 +168,17 @@ def test_a_field_that_was_hidden_during_a_pause_is_counted_once_it_is_logged() -
         assert "expired_subkeys:1\r\n" in client.ask("INFO stats")
 
 
+def test_a_field_that_was_hidden_is_counted_if_the_rest_of_its_hash_expires() -> None:
+    client = Client()
+    client.ask("HEXPIRE h 2 FIELDS 1 g", "CLIENT PAUSE 9000 WRITE")
+    client.server.pass_s(1)
+    assert client.ask("HLEN h") == 1
+    client.server.pass_s(1)
+    client.ask("CLIENT UNPAUSE")
+    assert client.ask("HLEN h") == 0
+    assert "expired_subkeys:2\r\n" in client.ask("INFO stats")
+
+
 def test_a_full_disk_delays_only_the_logging() -> None:
     client = Client()
     fault = FailWhile(errno.ENOSPC, lambda operation, name: name.endswith(".wal"))
