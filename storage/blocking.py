@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import trio
@@ -14,10 +15,12 @@ logger = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
 
-#: If no thread can be started: the pause between attempts, and when to warn and to give up.
-_RETRY_S: Final = 0.01
-_WARN_AFTER_S: Final = 1.0
-_WAIT_S_MAX: Final = 30.0
+_WARNING_INTERVAL_S: Final = 60.0
+_next_warning_s: Final = trio.lowlevel.RunVar("next_warning_s", default=-math.inf)
+
+
+class NoThreadError(Exception):
+    """No thread was idle, and the system refused to start one. The function was not called."""
 
 
 class BlockingRunner(Protocol):
@@ -27,7 +30,25 @@ class BlockingRunner(Protocol):
         """Returns the result of the function. Cannot be cancelled while it runs."""
 
 
-async def run_in_thread(
+async def run_in_thread(function: Callable[..., Result], *arguments: object) -> Result:
+    """Runs the function in a worker thread, or on the event loop if no thread can be started.
+
+    That delays other tasks, but fsyncs go on. The function must end without help from the event
+    loop or a peer; otherwise use `run_only_in_thread`.
+    """
+    try:
+        return await run_only_in_thread(function, *arguments)
+    except NoThreadError:
+        if trio.current_time() >= _next_warning_s.get():
+            _next_warning_s.set(trio.current_time() + _WARNING_INTERVAL_S)
+            logger.warning(
+                "No thread can be started, so file operations delay all clients. "
+                "Raise the limit on processes (ulimit -u, pids.max) or on memory (ulimit -v)"
+            )
+    return await run_inline(function, *arguments)
+
+
+async def run_only_in_thread(
     function: Callable[..., Result],
     *arguments: object,
     abandon_on_cancel: bool = False,
@@ -39,7 +60,7 @@ async def run_in_thread(
     variables of all its frames. A server never frees those, so the exception bypasses that code.
 
     Raises:
-        RuntimeError: for about 30 s, no thread was idle and the system refused to start one.
+        NoThreadError: no thread can be started.
     """
     results: list[Result] = []
     errors: list[Exception] = []
@@ -50,32 +71,16 @@ async def run_in_thread(
         except Exception as error:
             errors.append(error)
 
-    refused_at_s, has_warned = None, False
-    while True:
-        try:
-            await trio.to_thread.run_sync(
-                call, abandon_on_cancel=abandon_on_cancel, limiter=limiter
-            )
-            break
-        except RuntimeError:  # from Thread.start, because `call` raises nothing
-            if refused_at_s is None:
-                refused_at_s = trio.current_time()
-            waited_s = trio.current_time() - refused_at_s
-            if waited_s >= _WAIT_S_MAX:
-                raise
-        if waited_s >= _WARN_AFTER_S and not has_warned:
-            has_warned = True
-            logger.warning(
-                "No thread can be started, so file operations wait. "
-                "Raise the limit on processes (ulimit -u, pids.max) or on memory (ulimit -v)"
-            )
-        await trio.sleep(_RETRY_S)
+    try:
+        await trio.to_thread.run_sync(call, abandon_on_cancel=abandon_on_cancel, limiter=limiter)
+    except RuntimeError:  # from Thread.start, because `call` raises nothing
+        raise NoThreadError("no thread can be started") from None
     if errors:
         raise errors.pop()
     return results.pop()
 
 
 async def run_inline(function: Callable[..., Result], *arguments: object) -> Result:
-    """Calls the function directly; for simulated disks, which never block."""
+    """Calls the function on the event loop, as suits simulated disks, which never block."""
     await trio.lowlevel.checkpoint()
     return function(*arguments)

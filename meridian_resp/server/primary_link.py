@@ -34,7 +34,7 @@ from meridian_resp.transfer.rdb import Key, Library, ModuleData, RdbError, RdbRe
 from meridian_resp.transfer.received import PRODUCER_IDS_NOTE, CommandReader
 from meridian_resp.transfer.replication import ALL_TYPES
 from storage import StorageError
-from storage.blocking import run_in_thread
+from storage.blocking import NoThreadError, run_in_thread, run_only_in_thread
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
@@ -313,7 +313,7 @@ class PrimaryLink:
 
     def _note_failure(self, link: _Link, caught: Exception) -> Exception:
         """Returns a copy without the traceback, which would keep a snapshot's values alive."""
-        if isinstance(caught, LinkError):
+        if isinstance(caught, (LinkError, NoThreadError)):
             return LinkError(str(caught))
         link.has_failed = True
         if isinstance(caught, (OSError, StorageError)):
@@ -333,7 +333,7 @@ class PrimaryLink:
         if (refusal := self._engine.refusal) is not None:
             raise CannotApply(f"cannot write to the log: {refusal}", is_storage=True)
         self._set_state(link, LinkState.CONNECTING)
-        source = link.source = await run_in_thread(
+        source = link.source = await run_only_in_thread(
             self._open, link.primary, abandon_on_cancel=True, limiter=self._connecting
         )
         resources.callback(source.close)
@@ -470,7 +470,7 @@ def _next_keys(
 
 async def _in_thread(call: Callable[..., T], *arguments: object) -> T:
     """Never abandons the thread, because the descriptors that it uses are closed afterwards."""
-    result = await run_in_thread(call, *arguments)
+    result = await run_only_in_thread(call, *arguments)
     await trio.lowlevel.checkpoint_if_cancelled()
     return result
 

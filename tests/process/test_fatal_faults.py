@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import resource
-import select
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -46,7 +45,6 @@ import os, threading, trio
 
 def fail(self, original=threading.Thread.{method}):
     if os.path.exists({file!r}):
-        print("a thread fails", flush=True)
         raise {error}
     return original(self)
 
@@ -128,19 +126,42 @@ def test_a_thread_that_dies_without_memory_ends_the_server(tmp_path: Path, metho
     assert "Meridian ends immediately: it is out of memory" in "".join(server.log)
 
 
-def test_a_write_waits_while_no_thread_can_start(tmp_path: Path) -> None:
+@pytest.mark.parametrize("appendfsync", ["always", "no"])
+def test_a_server_without_threads_writes_and_stops_cleanly(
+    tmp_path: Path, appendfsync: str
+) -> None:
     trigger = tmp_path / "trigger"
     patch = FAILING_THREADS.format(method="start", error="RuntimeError", file=str(trigger))
     with _running_with(patch, tmp_path) as server, server.connect() as client:
-        assert client.ask("CONFIG SET appendfsync always") == b"+OK"
+        assert client.ask(f"CONFIG SET appendfsync {appendfsync}") == b"+OK"
         trigger.touch()
-        _wait_for_line(server, "a thread fails")
-        client.send("SET key value")
         _wait_for_line(server, "No thread can be started")
-        assert not select.select([client.socket], [], [], 0)[0], "answered without an fsync"
-        trigger.unlink()
-        assert client.reply() == b"+OK"
+        assert client.ask("SET key value") == b"+OK"
         assert server.stop() == 0
+
+    with running(tmp_path / "data") as restarted, restarted.connect() as client:
+        assert client.ask("GET key") == b"value"
+
+
+def test_a_replica_without_threads_reports_its_link_as_down_and_continues(tmp_path: Path) -> None:
+    trigger = tmp_path / "trigger"
+    patch = FAILING_THREADS.format(method="start", error="RuntimeError", file=str(trigger))
+    with (
+        running(tmp_path / "primary") as primary,
+        primary.connect() as writer,
+        _running_with(patch, tmp_path) as replica,
+        replica.connect() as reader,
+    ):
+        assert reader.ask(f"REPLICAOF 127.0.0.1 {primary.port}") == b"+OK"
+        _wait_for_line(replica, "The link to the primary is up")
+        assert (writer.ask("INCR counter"), writer.ask("WAIT 1 10000")) == (b":1", b":1")
+        trigger.touch()
+        _wait_for_line(replica, "The link to the primary is down: no thread can be started")
+        assert b"master_link_status:down" in reader.ask("INFO replication")
+        assert writer.ask("INCR counter") == b":2"
+        trigger.unlink()
+        _wait_for_line(replica, "The link to the primary is up, without a snapshot")
+        assert (writer.ask("WAIT 1 10000"), reader.ask("GET counter")) == (b":1", b"2")
 
 
 @pytest.mark.parametrize(

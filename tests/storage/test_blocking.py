@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from storage.blocking import run_in_thread, run_inline
+from storage.blocking import NoThreadError, run_in_thread, run_inline, run_only_in_thread
 
 
 async def test_threads_and_inline_give_the_same_results() -> None:
@@ -27,29 +27,18 @@ async def test_errors_come_through() -> None:
             await run(divmod, 1, 0)
 
 
-async def test_a_call_gives_up_if_no_thread_starts(
-    no_threads: None, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+async def test_without_a_thread_calls_run_on_the_event_loop_with_a_warning_per_minute(
+    no_threads: None, mock_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with pytest.raises(RuntimeError, match="can't start new thread"):
-        await run_in_thread(int)
-    assert trio.current_time() == pytest.approx(30, abs=1)
-    assert len(caplog.records) == 1
+    for _ in range(3):
+        assert await run_in_thread(threading.get_ident) == threading.get_ident()
+        mock_clock.jump(40)
+    assert len(caplog.records) == 2
 
 
-async def test_a_busy_event_loop_does_not_prolong_the_wait_for_a_thread(
-    no_threads: None, mock_clock: MockClock
-) -> None:
-    async def run_long_ticks() -> None:
-        while True:
-            mock_clock.jump(0.1)
-            await trio.lowlevel.checkpoint()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(run_long_ticks)
-        with pytest.raises(RuntimeError, match="can't start new thread"):
-            await run_in_thread(int)
-        nursery.cancel_scope.cancel()
-    assert trio.current_time() == pytest.approx(30, abs=2)
+async def test_a_call_that_needs_a_thread_is_not_made_without_one(no_threads: None) -> None:
+    with pytest.raises(NoThreadError):
+        await run_only_in_thread(pytest.fail)
 
 
 async def test_a_call_that_raises_a_runtime_error_is_not_repeated() -> None:
