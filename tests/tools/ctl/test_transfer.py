@@ -511,6 +511,18 @@ def test_index_commands_of_redisearch_are_left_out(single: redis.Redis, tmp_path
     assert single.keys() == [b"later"]
 
 
+def test_a_second_follower_does_not_repeat_the_writes(old: redis.Redis, new: redis.Redis) -> None:
+    with following(old, new) as first:
+        wait_following(first)
+        with following(old, new) as second:
+            assert second.wait(30) == 1
+            assert "another import with --follow is connected (id=" in second.stderr.read()
+        old.incr("counter")
+        first.send_signal(signal.SIGINT)
+        assert first.wait(30) == 0, first.stderr.read()
+    assert new.get("counter") == b"1"
+
+
 def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> None:
     with following(old, single) as process:
         wait_following(process)

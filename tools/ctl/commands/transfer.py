@@ -15,11 +15,11 @@ from meridian_resp.transfer.psync import Backlog, Source
 from storage.os_files import sync_directory
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
-from tools.ctl.output import Failure, Line, plural
+from tools.ctl.output import Failure, Line, plural, readable
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
-from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker, explained
+from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker, as_bytes, as_integer, explained
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import (
     PASSWORD_VARIABLE,
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_FOLLOWER_NAME = b"meridian-ctl-follow"
 
 
 def add(commands: Commands) -> None:
@@ -129,7 +130,7 @@ def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
 
 def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> Iterator[Line]:
     with (
-        _target(options) as server,
+        _target(options, is_follower=True) as server,
         tempfile.TemporaryFile() as file,
         Backlog(source, file, options.backlog_max << 20, "--backlog-max") as backlog,
     ):
@@ -201,9 +202,12 @@ def _server(options: argparse.Namespace) -> Iterator[Server]:
 
 
 @contextmanager
-def _target(options: argparse.Namespace) -> Iterator[Server]:
+def _target(options: argparse.Namespace, *, is_follower: bool = False) -> Iterator[Server]:
+    """Connects to a server that suits the import. A follower keeps later ones away from it."""
     with _server(options) as server:
         server.require_primary()
+        if options.follow:
+            _require_no_other_follower(server, is_follower=is_follower)
         if not options.replace and server.used_databases():
             hint = "--follow needs an empty one" if options.follow else "--replace allows that"
             raise Failure(f"the server already has keys; {hint}. Nothing was imported")
@@ -213,6 +217,19 @@ def _target(options: argparse.Namespace) -> Iterator[Server]:
                 " noeviction for the time of --follow"
             )
         yield server
+
+
+def _require_no_other_follower(server: Server, *, is_follower: bool) -> None:
+    """Two followers would apply each write twice. In a cluster, this sees only one node."""
+    if is_follower:  # first, so that of two that start together at least one sees the other
+        server.call("CLIENT", "SETNAME", _FOLLOWER_NAME)
+    own_id = b"id=%d" % as_integer(server.call("CLIENT", "ID"))
+    for fields in map(bytes.split, as_bytes(server.call("CLIENT", "LIST")).splitlines()):
+        if b"name=" + _FOLLOWER_NAME in fields and own_id not in fields:
+            raise Failure(
+                f"another import with --follow is connected ({readable(b' '.join(fields[:2]))})."
+                " Stop it first, or use CLIENT KILL if its machine is down. Nothing was imported"
+            )
 
 
 def _require_all(work: Import) -> None:
