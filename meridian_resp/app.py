@@ -66,7 +66,13 @@ from meridian_resp.workers.main_process import MainProcess
 from meridian_resp.workers.worker import Assignment, Worker
 from storage import StorageError
 from storage.engine import Engine
-from storage.filenames import BACKUP_MANIFEST, CURRENT, INCOMPLETE_BACKUP_MANIFEST, LOCK
+from storage.filenames import (
+    BACKUP_MANIFEST,
+    CURRENT,
+    INCOMPLETE_BACKUP_MANIFEST,
+    LOCK,
+    UNFINISHED,
+)
 from storage.os_files import OsFileSystem, boot_id, directory_id_of, require_directory
 from storage.wal.archive import ARCHIVED_NAME
 
@@ -171,7 +177,8 @@ async def run_workers(settings: Settings, log: Log, supervisor: Supervisor) -> i
         _look_for_redis_files(settings.dir)
         _look_for_backups(settings.dir)
     with contextlib.ExitStack() as cleanup:
-        cleanup.callback(OsFileSystem(settings.dir).lock(LOCK).release)
+        lock = OsFileSystem(settings.dir).lock(LOCK)
+        cleanup.callback(lock.release)
         require_complete(settings.dir, settings.workers)
         shared = [(one, False) for one in _listen_on_port(settings, settings.port, "port")]
         shared += [(one, True) for one in _listen_on_port(settings, settings.tls_port, "tls-port")]
@@ -180,7 +187,8 @@ async def run_workers(settings: Settings, log: Log, supervisor: Supervisor) -> i
             shared.append((_listen_on_unix(settings), False))
             socket_file.callback(_remove, settings.located(settings.unixsocket))
         _write_pidfile(settings)
-        process = MainProcess(settings, [(one.listening, is_tls) for one, is_tls in shared])
+        listeners = [(one.listening, is_tls) for one, is_tls in shared]
+        process = MainProcess(settings, listeners, lock.directory_id)
 
         def on_hangup(number: int, frame: object) -> None:
             process.reopen_logs()
@@ -324,8 +332,14 @@ def _look_for_redis_files(directory: str) -> None:
 
 
 def _look_for_backups(directory: str) -> None:
-    """Raises OSError if the directory is a backup or an archive: the server would start empty."""
+    """Raises OSError if the directory is a backup, an archive or an unfinished recovery."""
     names = os.listdir(directory) if os.path.isdir(directory) else []
+    if UNFINISHED in names:
+        raise OSError(
+            f"{os.path.abspath(directory)} is from a `meridian-ctl wal restore` that has not"
+            " finished, so keys would be missing. Remove it unless that command is still running,"
+            " and run the command again"
+        )
     if CURRENT in names:
         return
     if BACKUP_MANIFEST in names or INCOMPLETE_BACKUP_MANIFEST in names:

@@ -22,6 +22,8 @@ LOCK = "LOCK"
 BACKUP_MANIFEST = "backup.manifest"
 #: Takes its place in a backup that lacks damaged keys.
 INCOMPLETE_BACKUP_MANIFEST = "incomplete.manifest"
+#: An empty file that marks a data directory until `meridian-ctl wal restore` has built it.
+UNFINISHED = "UNFINISHED"
 
 
 class FileKind(enum.Enum):

@@ -3,8 +3,9 @@
     worker-1/          the data directory of a node
     worker-1.member    an empty file: the directory has been in use, so it must exist
     worker-4.retired   replaces it when the worker has left the cluster and has no keys
+    worker-4/RETIRED   exists from then on too; an older copy of the directory lacks it
 
-Only the main process changes the two kinds of marker.
+Only the main process changes the markers.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from storage.os_files import OsFileSystem
 
 _MEMBER: Final = ".member"
 _RETIRED: Final = ".retired"
+_RETIRED_INSIDE: Final = "RETIRED"
 _NAME: Final = re.compile(rf"{NAME_PREFIX}([1-9][0-9]{{0,8}})(\.member|\.retired|)")
 _DATA_KINDS: Final = (FileKind.CURRENT, FileKind.MANIFEST, FileKind.SEGMENT, FileKind.TABLE)
 
@@ -28,11 +30,15 @@ def workers_in(directory: str) -> list[int]:
     """Returns the numbers of the workers that may have keys in this directory."""
     names = os.listdir(directory) if os.path.isdir(directory) else []
     numbers = {int(found[1]) for found in map(_NAME.fullmatch, names) if found}
-    return sorted(number for number in numbers if worker_name(number) + _RETIRED not in names)
+    return sorted(number for number in numbers if not has_retired(directory, number))
 
 
 def has_retired(directory: str, number: int) -> bool:
-    return os.path.exists(os.path.join(directory, worker_name(number) + _RETIRED))
+    """Returns whether a worker has left the cluster, and no older copy has replaced its data."""
+    path = os.path.join(directory, worker_name(number))
+    has_data = os.path.exists(os.path.join(path, CURRENT))
+    is_replaced = has_data and not os.path.exists(os.path.join(path, _RETIRED_INSIDE))
+    return os.path.exists(path + _RETIRED) and not is_replaced
 
 
 def require_no_workers(directory: str) -> None:
@@ -79,6 +85,13 @@ def require_present(directory: str, number: int) -> None:
 def mark(directory: str, number: int, *, is_retired: bool) -> None:
     """Durably records whether a worker's directory is needed. Raises OSError."""
     files, name = OsFileSystem(directory), worker_name(number)
+    if os.path.exists(os.path.join(directory, name, _RETIRED_INSIDE)) != is_retired:
+        own = OsFileSystem(os.path.join(directory, name))
+        if is_retired:
+            own.create(_RETIRED_INSIDE).close()
+        else:
+            own.unlink(_RETIRED_INSIDE)
+        own.sync_dir()
     new, old = (_RETIRED, _MEMBER) if is_retired else (_MEMBER, _RETIRED)
     if files.exists(name + old):
         files.rename(name + old, name + new)

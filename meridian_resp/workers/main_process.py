@@ -56,6 +56,7 @@ from meridian_resp.workers.channel import (
     pack_settings,
     unpack_settings,
 )
+from storage.os_files import require_directory
 
 logger = logging.getLogger("meridian")
 
@@ -180,12 +181,16 @@ class MainProcess:
 
     Args:
         listeners: the shared sockets, each with whether it is for TLS.
+        directory_id: of the locked directory. No worker starts in another one with its path.
     """
 
     def __init__(
-        self, settings: Settings, listeners: Sequence[tuple[socket.socket, bool]]
+        self,
+        settings: Settings,
+        listeners: Sequence[tuple[socket.socket, bool]],
+        directory_id: str,
     ) -> None:
-        self._settings, self._listeners = settings, listeners
+        self._settings, self._listeners, self._directory_id = settings, listeners, directory_id
         self._packed = pack_settings(settings)
         self._addresses = local_addresses(settings)
         self._secret = os.urandom(32).hex().encode()
@@ -285,6 +290,7 @@ class MainProcess:
         while not self._stop_wanted.is_set():
             began_s, code = trio.current_time(), 1
             try:
+                require_directory(self._settings.dir, self._directory_id)
                 directories.require_present(self._settings.dir, number)
                 code = await self._run_once(number, nursery)
                 how = f"was ended by signal {-code}" if code < 0 else f"has exited with {code}"
@@ -339,6 +345,7 @@ class MainProcess:
 
     def _mark(self, worker: _Worker, *, is_retired: bool) -> None:
         try:
+            require_directory(self._settings.dir, self._directory_id)
             directories.mark(self._settings.dir, worker.number, is_retired=is_retired)
         except OSError as failure:
             self._fail(f"cannot record the state of {worker.name}: {failure}")

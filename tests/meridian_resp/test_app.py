@@ -185,6 +185,7 @@ def test_a_directory_of_redis(tmp_path: Path, capsys: pytest.CaptureFixture[str]
         ("backup.manifest", "meridian-ctl restore"),
         ("incomplete.manifest", "meridian-ctl restore"),
         ("segment_0000000001_20260101T000000Z.wal.gz", "meridian-ctl wal restore"),
+        ("UNFINISHED", "that has not finished"),
     ],
 )
 def test_a_backup_or_an_archive_is_no_data_directory(

@@ -393,6 +393,18 @@ def test_killed_processes_lose_no_writes_and_no_password(tmp_path: Path) -> None
         assert all(client.mget(acknowledged))
 
 
+def test_a_worker_does_not_restart_in_a_directory_that_was_swapped_in(tmp_path: Path) -> None:
+    """It would write to a restored copy, whose other workers would then count as older."""
+    server = Server(tmp_path)
+    with server.running(2) as main:
+        server.directory.rename(tmp_path / "away")
+        server.directory.mkdir()
+        os.kill(workers_of(main)[2], signal.SIGKILL)
+        server.wait_logged("worker-2 cannot start")
+        assert "was moved or removed" in server.log.read_text()
+        assert list(server.directory.iterdir()) == []
+
+
 def test_a_starting_worker_applies_changes_before_it_accepts_clients(tmp_path: Path) -> None:
     server = Server(tmp_path)
     with server.running(2, "--requirepass", "old", *PATIENT) as main, server.wire(1) as operator:

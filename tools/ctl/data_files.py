@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from storage.filenames import FileKind, parse_name
+from storage.filenames import UNFINISHED, FileKind, parse_name
 from storage.os_files import OsFileSystem
 from tools.ctl.output import Failure
 
@@ -13,10 +13,15 @@ def open_directory(path: str) -> OsFileSystem:
     """Opens a data directory.
 
     Raises:
-        Failure: there is no such directory.
+        Failure: there is no such directory, or a recovery has not finished building it.
     """
     if not os.path.isdir(path):
         raise Failure(f"{path}: no such directory")
+    if os.path.exists(os.path.join(path, UNFINISHED)):
+        raise Failure(
+            f"{path} is from a `wal restore` that has not finished. Remove it unless that command"
+            " is still running, and run the command again"
+        )
     return OsFileSystem(path)
 
 

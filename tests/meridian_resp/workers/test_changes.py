@@ -42,7 +42,7 @@ async def test_a_change_that_its_worker_runs_late_reaches_the_others_before_any_
     autojump_clock: object,
 ) -> None:
     settings = load(["--workers", "2"])
-    main, change = MainProcess(settings, []), Run(1, "config|set", [], 1, 5, is_change=True)
+    main, change = MainProcess(settings, [], ""), Run(1, "config|set", [], 1, 5, is_change=True)
     workers: Any = {number: SlowWorker(number) for number in (1, 2)}
     main._running = workers
     async with trio.open_nursery() as nursery:

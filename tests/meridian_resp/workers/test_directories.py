@@ -31,6 +31,16 @@ def test_fewer_workers_need_the_others_to_be_retired(three: Path) -> None:
         require_complete(str(three), 2)
 
 
+def test_an_older_copy_of_a_retired_worker_is_needed_again(three: Path) -> None:
+    shutil.copytree(three / "worker-3", three / "copy")
+    mark(str(three), 3, is_retired=True)
+    shutil.rmtree(three / "worker-3")
+    require_complete(str(three), 2)
+    (three / "copy").rename(three / "worker-3")
+    with pytest.raises(OSError, match="Start with --workers 3"):
+        require_complete(str(three), 2)
+
+
 def test_directories_count_without_their_markers(three: Path) -> None:
     for marker in three.glob("*.member"):
         marker.unlink()

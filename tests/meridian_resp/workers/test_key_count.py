@@ -15,6 +15,7 @@ from meridian_resp.workers.channel import Result, Results, Run
 from meridian_resp.workers.directories import mark
 from meridian_resp.workers.main_process import MainProcess, _Call
 from meridian_resp.workers.shared_commands import RULES
+from storage.os_files import directory_id_of
 
 INFO = "# Server\r\nrun_id:a\r\n\r\n# Keyspace\r\ndb0:keys=%d\r\n"
 
@@ -41,7 +42,7 @@ class CountingWorker:
 
 
 async def ask(name: str, wanted: int, *slots: list[range], is_estimate: bool = False) -> bytes:
-    main, rule = MainProcess(load(["--workers", "2"]), []), RULES[name]
+    main, rule = MainProcess(load(["--workers", "2"]), [], ""), RULES[name]
     workers: Any = {n: CountingWorker(n, one, wanted) for n, one in enumerate(slots, 1)}
     workers[2].is_estimate = is_estimate
     main._running = workers
@@ -89,7 +90,8 @@ async def test_an_estimate_is_given_but_not_called_exact(autojump_clock: object)
 
 async def test_a_worker_that_has_left_is_not_missed_while_it_starts(tmp_path: Path) -> None:
     mark(str(tmp_path), 2, is_retired=True)
-    main = MainProcess(load(["--workers", "2", "--dir", str(tmp_path)]), [])
+    settings = load(["--workers", "2", "--dir", str(tmp_path)])
+    main = MainProcess(settings, [], directory_id_of(settings.dir))
     workers: Any = {n: CountingWorker(n, [range(20)], 20) for n in (1, 2)}
     main._running, run = {1: workers[1]}, Run(1, "dbsize", [], 1, 5, is_change=False)
     await main._run_on_all(workers[1], run)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,8 @@ import redis
 
 from meridian_resp.transfer.psync import LinkError
 from storage.keys import metadata_key
+from storage.roll_forward import LoggedBatch, roll_forward
+from tests.harness.server_process import launch
 from tests.tools.ctl.commands.test_wal import add_segments
 from tests.tools.ctl.transfers import ctl, url_of
 from tools.connection import Connection, Request
@@ -72,6 +75,32 @@ def test_a_recovered_directory_is_durable(tmp_path: Path, disk: list[str]) -> No
     add_segments(tmp_path / "data", 1, key=metadata_key(0, b"a"))
     assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(tmp_path / "data")]) == 0
     assert disk[-3:] == ["new.unfinished", "rename", "."]
+
+
+def test_what_a_killed_recovery_leaves_is_refused(
+    tmp_path: Path, monkeypatch: Patch, capsys: Capture
+) -> None:
+    """Each table and segment may be intact, although later ones are missing."""
+    add_segments(tmp_path / "data", 2, key=metadata_key(0, b"a"))
+    log, left = str(tmp_path / "data"), tmp_path / "left"
+
+    def leaving_a_copy(*arguments: Any) -> Iterator[LoggedBatch]:
+        for batch in roll_forward(*arguments):
+            shutil.copytree(tmp_path / "new.unfinished", left, dirs_exist_ok=True)
+            yield batch
+
+    monkeypatch.setattr("tools.ctl.commands.wal.roll_forward", leaving_a_copy)
+    assert main(["wal", "restore", str(tmp_path / "new"), "--log", log]) == 0
+    assert main(["verify", str(tmp_path / "new")]) == 0
+    for command in (
+        ["verify"],
+        ["wal", "restore", str(tmp_path / "next"), "--log", log, "--copy"],
+    ):
+        assert main([*command, str(left)]) == 1
+        assert "has not finished" in capsys.readouterr().err
+    server = launch(left)
+    assert server.wait_end() == 1
+    assert "has not finished" in "".join(server.log)
 
 
 @pytest.mark.parametrize("name", ["new", "new.unfinished"])

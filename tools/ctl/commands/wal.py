@@ -18,7 +18,7 @@ from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
 from storage.errors import CorruptionError, DirectoryLockedError, LogGapError, StorageError
-from storage.filenames import CURRENT, LOCK, FileKind
+from storage.filenames import CURRENT, LOCK, UNFINISHED, FileKind
 from storage.group_logs import has_entries
 from storage.os_files import OsFileSystem, sync_directory
 from storage.roll_forward import (
@@ -205,7 +205,10 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
 
 @contextmanager
 def _unfinished(directory: str) -> Iterator[OsFileSystem]:
-    """Creates a directory under another name. Renames it at the end, or removes it."""
+    """Creates a directory under another name. Renames it at the end, or removes it.
+
+    A killed run leaves files that look consistent, so a marker keeps servers from using them.
+    """
     path = f"{directory}.unfinished"
     if os.path.lexists(directory):
         raise Failure(f"{directory} exists; choose a name that is not in use")
@@ -213,7 +216,11 @@ def _unfinished(directory: str) -> Iterator[OsFileSystem]:
         raise Failure(f"{path} exists; remove it if no other recovery is running")
     files = OsFileSystem(path)
     try:
+        files.create(UNFINISHED).close()
+        files.sync_dir()
         yield files
+        files.unlink(UNFINISHED)
+        files.sync_dir()
         with explained(f"If {directory} exists, it may not be durable. Remove it and start again"):
             os.rename(path, directory)
             sync_directory(os.path.dirname(files.directory))
