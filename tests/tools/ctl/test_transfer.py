@@ -516,11 +516,49 @@ def test_a_second_follower_does_not_repeat_the_writes(old: redis.Redis, new: red
         wait_following(first)
         with following(old, new) as second:
             assert second.wait(30) == 1
-            assert "another import with --follow is connected (id=" in second.stderr.read()
+            assert "an import with --follow is connected (id=" in second.stderr.read()
         old.incr("counter")
         first.send_signal(signal.SIGINT)
         assert first.wait(30) == 0, first.stderr.read()
     assert new.get("counter") == b"1"
+
+
+def test_no_other_tool_changes_the_copy_of_a_follower(
+    old: redis.Redis, single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert ctl(single, "backup", tmp_path / "b") == ctl(single, "export", tmp_path / "e") == 0
+    with following(old, single) as process:
+        wait_following(process)
+        for command in (
+            ("import", "--restore-expiry"),
+            ("import", "--replace", tmp_path / "e"),
+            ("restore", "--replace", tmp_path / "b"),
+        ):
+            assert ctl(single, *command) == 1
+            assert "an import with --follow is connected" in capsys.readouterr().err
+
+
+def test_following_fails_if_the_server_has_become_a_replica(
+    old: redis.Redis, single: redis.Redis
+) -> None:
+    with following(old, single) as process:
+        wait_following(process)
+        single.replicaof("127.0.0.1", 1)
+        try:
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 1
+        finally:
+            single.replicaof("NO", "ONE")
+        assert "is a replica" in process.stderr.read()
+
+
+def test_a_server_does_not_import_itself(single: redis.Redis) -> None:
+    """Its snapshot would replace newer writes, and --follow would repeat each write forever."""
+    with following(single, single) as process:
+        assert process.wait(30) == 1
+        assert "itself, or one of its replicas" in process.stderr.read()
+    single.set("key", 1)
+    assert ctl(single, "import", "--replace", url_of(single)) == 1
 
 
 def test_a_lost_source_ends_following(old: redis.Redis, single: redis.Redis) -> None:

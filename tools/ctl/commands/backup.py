@@ -201,6 +201,7 @@ def _target(options: argparse.Namespace, manifest: Manifest) -> Iterator[Server]
     with connect(options, timeout_s=TIMEOUT_S + checking_s) as connection:
         server = Server(connection, Pace())
         server.require_primary()
+        server.require_no_other_follower()
         check_fit(manifest, server)
         if options.slots and not options.replace:
             if (key := server.find_key(options.slots)) is not None:

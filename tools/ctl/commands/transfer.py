@@ -15,11 +15,11 @@ from meridian_resp.transfer.psync import Backlog, Source
 from storage.os_files import sync_directory
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
-from tools.ctl.output import Failure, Line, plural, readable
+from tools.ctl.output import Failure, Line, plural
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
-from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker, as_bytes, as_integer, explained
+from tools.ctl.transfer.server import TIMEOUT_S, Server, Ticker, explained
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import (
     PASSWORD_VARIABLE,
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-_FOLLOWER_NAME = b"meridian-ctl-follow"
 
 
 def add(commands: Commands) -> None:
@@ -87,6 +86,7 @@ def run_import(options: argparse.Namespace) -> Iterator[Line]:
         raise Failure("--backlog-max must be at least 1", 2)
     if options.restore_expiry:
         with _server(options) as server:
+            server.require_no_other_follower()
             yield from release(server)
     elif "://" in options.source:
         yield from _import_from_redis(options)
@@ -99,8 +99,10 @@ def run_import(options: argparse.Namespace) -> Iterator[Line]:
             yield from _import_file(options, file)
 
 
-def _import_file(options: argparse.Namespace, file: BinaryIO) -> Iterator[Line]:
-    with _target(options) as server:
+def _import_file(
+    options: argparse.Namespace, file: BinaryIO, source: Source | None = None
+) -> Iterator[Line]:
+    with _target(options, source) as server:
         work, before = Import(server, file), server.evicted_keys()
         with explained("Nothing was imported"):
             yield from work.check()
@@ -125,12 +127,12 @@ def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
             if options.follow:
                 yield from _follow(options, source, file)
                 return
-        yield from _import_file(options, file)
+        yield from _import_file(options, file, source)
 
 
 def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> Iterator[Line]:
     with (
-        _target(options, is_follower=True) as server,
+        _target(options, source) as server,
         tempfile.TemporaryFile() as file,
         Backlog(source, file, options.backlog_max << 20, "--backlog-max") as backlog,
     ):
@@ -162,6 +164,8 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
         if loss:
             raise Failure(loss)
         following.require_no_later_write()
+        with explained("It may have dropped the imported keys"):
+            server.require_primary()
     text = "the server has all writes of Redis. Programs can use it now"
     yield Line(text, {"event": "complete"})
 
@@ -202,12 +206,18 @@ def _server(options: argparse.Namespace) -> Iterator[Server]:
 
 
 @contextmanager
-def _target(options: argparse.Namespace, *, is_follower: bool = False) -> Iterator[Server]:
-    """Connects to a server that suits the import. A follower keeps later ones away from it."""
+def _target(options: argparse.Namespace, source: Source | None = None) -> Iterator[Server]:
+    """Connects to a server that suits the import. A source must have sent its snapshot."""
     with _server(options) as server:
         server.require_primary()
-        if options.follow:
-            _require_no_other_follower(server, is_follower=is_follower)
+        if source and server.info("replication").get("master_replid") == source.history:
+            raise Failure(
+                f"the source is {server.connection.address} itself, or one of its replicas."
+                " Name the server that gets the keys with --server. Nothing was imported"
+            )
+        if source and options.follow:
+            server.announce_follower()
+        server.require_no_other_follower()
         if not options.replace and server.used_databases():
             hint = "--follow needs an empty one" if options.follow else "--replace allows that"
             raise Failure(f"the server already has keys; {hint}. Nothing was imported")
@@ -217,19 +227,6 @@ def _target(options: argparse.Namespace, *, is_follower: bool = False) -> Iterat
                 " noeviction for the time of --follow"
             )
         yield server
-
-
-def _require_no_other_follower(server: Server, *, is_follower: bool) -> None:
-    """Two followers would apply each write twice. In a cluster, this sees only one node."""
-    if is_follower:  # first, so that of two that start together at least one sees the other
-        server.call("CLIENT", "SETNAME", _FOLLOWER_NAME)
-    own_id = b"id=%d" % as_integer(server.call("CLIENT", "ID"))
-    for fields in map(bytes.split, as_bytes(server.call("CLIENT", "LIST")).splitlines()):
-        if b"name=" + _FOLLOWER_NAME in fields and own_id not in fields:
-            raise Failure(
-                f"another import with --follow is connected ({readable(b' '.join(fields[:2]))})."
-                " Stop it first, or use CLIENT KILL if its machine is down. Nothing was imported"
-            )
 
 
 def _require_all(work: Import) -> None:

@@ -23,7 +23,7 @@ from tools.connection import (
     as_list,
     parse_info,
 )
-from tools.ctl.output import Failure, print_remark
+from tools.ctl.output import Failure, print_remark, readable
 from tools.ctl.progress import Pace
 
 #: RESTORE of a collection with millions of elements takes minutes.
@@ -35,6 +35,7 @@ _PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUS
 _SCAN_COUNT: Final = 200
 #: A command needs this much room besides its payload.
 _COMMAND_BYTES: Final = 64 << 10
+_FOLLOWER_NAME: Final = b"meridian-ctl-follow"
 _FAILURES: Final = Failure, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError
 
 
@@ -117,6 +118,27 @@ class Server:
         """A writable replica would accept the keys, and lose them with its next snapshot."""
         if "master_link_status" in self.info("replication"):
             raise Failure(f"{self.connection.address} is a replica; use its primary")
+
+    def announce_follower(self) -> None:
+        """Marks this connection as that of `import --follow`.
+
+        Call it before `require_no_other_follower`. Of two imports that start together, at least
+        one then sees the other.
+        """
+        self.call("CLIENT", "SETNAME", _FOLLOWER_NAME)
+
+    def require_no_other_follower(self) -> None:
+        """Raises Failure while `import --follow` runs, whose copy any other write would spoil.
+
+        In a cluster, it sees only the connections of this node, or of all workers of its machine.
+        """
+        own_id = b"id=%d" % as_integer(self.call("CLIENT", "ID"))
+        for fields in map(bytes.split, as_bytes(self.call("CLIENT", "LIST")).splitlines()):
+            if b"name=" + _FOLLOWER_NAME in fields and own_id not in fields:
+                raise Failure(
+                    f"an import with --follow is connected ({readable(b' '.join(fields[:2]))})."
+                    " Stop it first, or use CLIENT KILL if its machine is down"
+                )
 
     def require_current(self) -> None:
         """Raises Failure for a replica without a link."""
