@@ -48,6 +48,7 @@ from meridian_resp.config.sources import (
 from meridian_resp.config.user_files import UsersType, read_acl_file
 from meridian_resp.config.workers import broken_with_workers
 
+USERS_TWICE = "users can be defined by aclfile or by user, but not by both"
 _OTHER_PASSWORDS = (
     "requirepass has no effect, because the rules of `user default` contain other passwords."
     " Remove one of the two."
@@ -89,7 +90,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     settings.record_provenances(applied.provenances)
     settings.cluster_enabled |= bool(settings.workers)
     problems = problems or _load_acl_file(settings) or broken_relations(settings)
-    problems += _paths_not_in_utf8(settings)
+    problems += _paths_not_in_utf8(settings) + _ambiguous_directories(settings)
     if problems:
         raise StartError(tuple(problems))
     settings.start_warnings = _warnings(line.file, applied)
@@ -105,7 +106,7 @@ def _load_acl_file(settings: Settings) -> list[str]:
     if not settings.aclfile:
         return []
     if settings.user:
-        return ["users can be defined by aclfile or by user, but not by both"]
+        return [USERS_TWICE]
     try:
         settings.user = read_acl_file(settings.located(settings.aclfile), settings.rule_parser)
     except ValueRefusedError as error:
@@ -124,6 +125,20 @@ def _paths_not_in_utf8(settings: Settings) -> list[str]:
             path.encode()
         except UnicodeEncodeError:
             problems.append(f"{name} must be a path in UTF-8, not {quote(path)}")
+    return problems
+
+
+def _ambiguous_directories(settings: Settings) -> list[str]:
+    """The server removes `..` from these paths as text, but the system first follows a link."""
+    problems = []
+    for name, path in (("dir", settings.dir), ("wal-archive-dir", settings.wal_archive_dir)):
+        with suppress(FileNotFoundError):  # the current directory is deleted
+            followed, shortened = os.path.realpath(path), os.path.realpath(os.path.normpath(path))
+            if followed != shortened:
+                problems.append(
+                    f"{name} {quote(path)} has .. after a link, so it may mean {quote(followed)}"
+                    f" or {quote(shortened)}. Give one of these"
+                )
     return problems
 
 

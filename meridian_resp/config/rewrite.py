@@ -20,7 +20,13 @@ from pathlib import Path
 import attrs
 
 from meridian_resp.config.errors import RewriteError, StartError, ValueRefusedError
-from meridian_resp.config.loading import apply, broken_relations, is_toml_file, set_defaults
+from meridian_resp.config.loading import (
+    USERS_TWICE,
+    apply,
+    broken_relations,
+    is_toml_file,
+    set_defaults,
+)
 from meridian_resp.config.parameter import Parameter
 from meridian_resp.config.parameters import PARAMETERS, Parameters, find
 from meridian_resp.config.settings import Settings
@@ -56,13 +62,24 @@ def rewrite(settings: Settings) -> None:
     _require_saved_password(settings)
     try:
         old = read_text(path)
-        new = rewritten(old, path, settings)
+        new = rewritten(old, path, _with_absolute_dir(settings))
         if new != old:
             replace_file(path, new.encode("utf-8", "surrogateescape"))
     except StartError as error:
         raise RewriteError(f"Rewriting config file: {error.problems[0]}") from None
     except OSError as error:
         raise RewriteError(f"Rewriting config file: {error.strerror}") from None
+
+
+def _with_absolute_dir(settings: Settings) -> Parameters:
+    """As in Redis, a rewritten redis.conf finds its data from any working directory.
+
+    The default is not written, because a `dir` line changes the meaning of other relative paths.
+    """
+    is_given = settings.origin("dir").origin is not Origin.DEFAULT
+    if settings.is_like_redis and is_given and not os.path.isabs(settings.dir):
+        return attrs.evolve(settings, dir=os.path.abspath(settings.dir))
+    return settings
 
 
 def _require_saved_password(settings: Settings) -> None:
@@ -106,16 +123,26 @@ def rewritten(text: str, path: Path, current: Parameters) -> str:
     if remaining:
         names = ", ".join(parameter.name for parameter in remaining)
         raise RewriteError(f"Rewriting config file: cannot express the value of {names}")
+    restarted, problems = _restart(text, path)
+    if restarted.aclfile and restarted.user:
+        problems.append(USERS_TWICE)
+    if problems:  # the file was edited since the start
+        raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
     return text
 
 
-def _differing(text: str, path: Path, current: Parameters) -> list[Parameter]:
-    """The options that would have another value after a start with this text."""
+def _restart(text: str, path: Path) -> tuple[Parameters, list[str]]:
+    """The values after a start with this text, and the mistakes in its lines."""
     restarted = Parameters()
     is_toml = is_toml_file(str(path))
     set_defaults(restarted, from_redis_conf=not is_toml)
     parse = parse_toml if is_toml else parse_redis_conf
-    problems = apply(with_includes(parse(text, str(path))), restarted).problems
+    return restarted, apply(with_includes(parse(text, str(path))), restarted).problems
+
+
+def _differing(text: str, path: Path, current: Parameters) -> list[Parameter]:
+    """The options that would have another value after a start with this text."""
+    restarted, problems = _restart(text, path)
     if current.aclfile:
         restarted.user = current.user  # ACL SAVE writes them
     elif restarted.acl_pubsub_default != current.acl_pubsub_default and current.user:

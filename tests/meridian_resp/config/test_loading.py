@@ -409,6 +409,28 @@ def test_toml_can_give_the_mode_of_the_socket_in_its_own_octal(
     assert (settings.unixsocketperm, settings.port) == (0o660, 0o660)
 
 
+def test_a_relative_pattern_needs_its_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A start in the wrong working directory must not drop a password."""
+    monkeypatch.chdir(tmp_path)
+    arguments = ["--dir", "data", "--include", "conf.d/*/*.conf"]
+    with pytest.raises(StartError, match=r"there is no directory conf\.d for"):
+        load(arguments)
+    Path("data/conf.d").mkdir(parents=True)
+    load(arguments)
+
+
+@pytest.mark.parametrize("name", ["dir", "wal-archive-dir"])
+def test_a_directory_with_two_meanings_is_refused(tmp_path: Path, name: str) -> None:
+    (tmp_path / "releases/1").mkdir(parents=True)
+    (tmp_path / "current").symlink_to("releases/1")
+    load([f"--{name}", f"{tmp_path}/releases/1/../data"])
+    load([f"--{name}", f"{tmp_path}/current/data"])
+    with pytest.raises(StartError, match=r"may mean .*releases/data"):
+        load([f"--{name}", f"{tmp_path}/current/../data"])
+
+
 def test_a_pattern_in_an_unreadable_directory_stops_the_start(tmp_path: Path) -> None:
     """Its files may have a password. Unlike a mode, a loop of links stops root too."""
     (tmp_path / "conf.d").symlink_to("conf.d")

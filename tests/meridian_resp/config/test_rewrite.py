@@ -207,6 +207,29 @@ def test_a_file_that_redis_has_rewritten_stays_valid(tmp_path: Path) -> None:
     assert load([str(path)]).default_user.accepts(b"new")
 
 
+def test_a_relative_dir_becomes_absolute_as_in_redis(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "redis.conf"
+    path.write_text("dir ./\n")
+    monkeypatch.chdir(tmp_path)
+    rewrite(load([str(path)]))
+    monkeypatch.chdir("/")
+    assert load([str(path)]).dir == str(tmp_path)
+
+
+@pytest.mark.parametrize("edit", ["maxmemory 1x", "requirepas word", "user alice on"])
+def test_a_file_that_was_edited_and_cannot_start_is_refused(tmp_path: Path, edit: str) -> None:
+    path = tmp_path / "redis.conf"
+    path.write_text(f"aclfile {tmp_path}/users.acl\n")
+    (tmp_path / "users.acl").touch()
+    settings = load([str(path)])
+    path.write_text(f"{edit}\n")
+    with pytest.raises(RewriteError, match="the server would not start"):
+        rewrite(settings)
+    assert path.read_text() == f"{edit}\n"
+
+
 def test_a_file_keeps_its_mode_and_link(tmp_path: Path) -> None:
     path = tmp_path / "redis.conf"
     path.write_text("hz 10\n")
