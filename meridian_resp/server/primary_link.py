@@ -52,6 +52,8 @@ _RETRY_S: Final = 1.0
 #: After data that cannot be applied, the pause doubles up to this: each attempt costs a snapshot.
 _RETRY_S_MAX: Final = 60.0
 _WAIT_S: Final = 1.0
+#: How long the link waits if no thread can be started.
+_THREAD_WAIT_S: Final = 5.0
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
 #: The payload of a string also has a type, a length and a footer.
 _STRING_FRAMING_BYTES: Final = 1 + 9 + 10
@@ -469,8 +471,19 @@ def _next_keys(
 
 
 async def _in_thread(call: Callable[..., T], *arguments: object) -> T:
-    """Never abandons the thread, because the descriptors that it uses are closed afterwards."""
-    result = await run_only_in_thread(call, *arguments)
+    """Never abandons the thread, because the descriptors that it uses are closed afterwards.
+
+    A file operation may be using the only thread. Giving up at once could cost a full sync.
+    """
+    give_up_at_s = trio.current_time() + _THREAD_WAIT_S
+    while True:
+        try:
+            result = await run_only_in_thread(call, *arguments)
+            break
+        except NoThreadError:
+            if trio.current_time() >= give_up_at_s:
+                raise
+        await trio.sleep(0.01)
     await trio.lowlevel.checkpoint_if_cancelled()
     return result
 

@@ -143,6 +143,26 @@ def test_a_server_without_threads_writes_and_stops_cleanly(
         assert client.ask("GET key") == b"value"
 
 
+def test_a_replica_keeps_its_link_if_only_some_threads_are_refused(tmp_path: Path) -> None:
+    trigger = tmp_path / "trigger"
+    patch = FAILING_THREADS.format(method="start", error="RuntimeError", file=str(trigger))
+    patch = patch.replace("if os.path", "if next(turns) and os.path")
+    patch += "import itertools; turns = itertools.cycle([True, True, False])"
+    with (
+        running(tmp_path / "primary") as primary,
+        primary.connect() as writer,
+        _running_with(patch, tmp_path) as replica,
+        replica.connect() as reader,
+    ):
+        assert reader.ask(f"REPLICAOF 127.0.0.1 {primary.port}") == b"+OK"
+        _wait_for_line(replica, "The link to the primary is up")
+        trigger.touch()
+        for _ in range(5):
+            assert (writer.ask("SET key 1"), writer.ask("WAIT 1 10000")) == (b"+OK", b":1")
+        assert replica.stop() == 0
+    assert "is down" not in "".join(replica.log)
+
+
 def test_a_replica_without_threads_reports_its_link_as_down_and_continues(tmp_path: Path) -> None:
     trigger = tmp_path / "trigger"
     patch = FAILING_THREADS.format(method="start", error="RuntimeError", file=str(trigger))
