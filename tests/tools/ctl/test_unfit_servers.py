@@ -52,6 +52,19 @@ def test_a_replica_is_read_only_with_its_link_and_never_written(
             assert "is a replica" in capsys.readouterr().err
 
 
+def test_a_server_without_the_command_client_takes_keys(
+    single: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    single.set("key", 1)
+    options = "--rename-command", "CLIENT", ""
+    with running(tmp_path / "data", *options) as server, client_of(server.port) as target:
+        for command, loading in (("backup", "restore"), ("export", "import")):
+            assert ctl(single, command, tmp_path / command) == 0
+            assert ctl(target, loading, tmp_path / command) == 0
+            assert "going on without checking" in capsys.readouterr().err
+            assert target.getdel("key") == b"1"
+
+
 def test_an_export_says_that_it_lacks_the_indexes(
     single: redis.Redis, tmp_path: Path, capsys: Capture
 ) -> None:

@@ -215,9 +215,7 @@ def _target(options: argparse.Namespace, source: Source | None = None) -> Iterat
                 f"the source is {server.connection.address} itself, or one of its replicas."
                 " Name the server that gets the keys with --server. Nothing was imported"
             )
-        if source and options.follow:
-            server.announce_follower()
-        server.require_no_other_follower()
+        server.require_no_other_follower(is_follower=source is not None and options.follow)
         if not options.replace and server.used_databases():
             hint = "--follow needs an empty one" if options.follow else "--replace allows that"
             raise Failure(f"the server already has keys; {hint}. Nothing was imported")

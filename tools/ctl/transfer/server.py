@@ -119,25 +119,29 @@ class Server:
         if "master_link_status" in self.info("replication"):
             raise Failure(f"{self.connection.address} is a replica; use its primary")
 
-    def announce_follower(self) -> None:
-        """Marks this connection as that of `import --follow`.
-
-        Call it before `require_no_other_follower`. Of two imports that start together, at least
-        one then sees the other.
-        """
-        self.call("CLIENT", "SETNAME", _FOLLOWER_NAME)
-
-    def require_no_other_follower(self) -> None:
+    def require_no_other_follower(self, *, is_follower: bool = False) -> None:
         """Raises Failure while `import --follow` runs, whose copy any other write would spoil.
 
         In a cluster, it sees only the connections of this node, or of all workers of its machine.
+        If the server refuses CLIENT, it prints a remark instead.
+
+        Args:
+            is_follower: marks this connection first. Of two imports that start together, at least
+                one then sees the other.
         """
-        own_id = b"id=%d" % as_integer(self.call("CLIENT", "ID"))
-        for fields in map(bytes.split, as_bytes(self.call("CLIENT", "LIST")).splitlines()):
+        try:
+            if is_follower:
+                self.call("CLIENT", "SETNAME", _FOLLOWER_NAME)
+            own_id = b"id=%d" % as_integer(self.call("CLIENT", "ID"))
+            clients = as_bytes(self.call("CLIENT", "LIST")).splitlines()
+        except ErrorReply as error:
+            print_remark(f"going on without checking for a running import --follow: {error}")
+            return
+        for fields in map(bytes.split, clients):
             if b"name=" + _FOLLOWER_NAME in fields and own_id not in fields:
                 raise Failure(
                     f"an import with --follow is connected ({readable(b' '.join(fields[:2]))})."
-                    " Stop it first, or use CLIENT KILL if its machine is down"
+                    " Stop it first, or use CLIENT KILL if the machine that ran it is down"
                 )
 
     def require_current(self) -> None:
