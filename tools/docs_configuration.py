@@ -34,7 +34,8 @@ A later source overrides an earlier one:
 4. The command line.
 5. `CONFIG SET`, if the table says that the option changes at run time. It changes all given
    options or none. `CONFIG REWRITE` writes the current values to the file, and keeps comments and
-   all other lines. In a redis.conf, it makes `dir` absolute, unless the default is used.
+   all other lines. In a redis.conf, if `dir` is given, it makes `dir` and `wal-archive-dir`
+   absolute.
 
 With an invalid value, the server does not start, and the message names the allowed values; the
 exit code is 2. A *size* is a number of bytes, or one with a unit: `1k` is 1000 and `1kb` 1024
@@ -47,8 +48,8 @@ bytes; `m`, `mb`, `g` and `gb` likewise.
 * **A redis.conf** works with its quoting, units, `include` and repeated lines, also after Redis
   has rewritten it. The rules of `user default` replace `requirepass`, as in Redis. A relative
   `include` is looked up in the `dir` of an earlier line, and then in the working directory.
-  A pattern such as `conf.d/*.conf` may match no file. Unlike in Redis, the directory of a relative
-  one must exist, because a start in another working directory could otherwise drop a password.
+  Unlike in Redis, a relative pattern such as `conf.d/*.conf` must match a file or begin with a
+  directory that exists. Otherwise a start in another working directory could drop a password.
 * **Directives without an effect** are listed in a warning at start, with the reason, unless they
   only repeat a default of Redis.
 * **Directives that protect data or access** are never ignored. The server does not start with

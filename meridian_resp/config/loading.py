@@ -86,7 +86,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     applied = apply(_read_sources(line), settings)
     problems = applied.problems
     if is_toml:
-        problems += [_unknown_key(given) for given in applied.unknown]
+        problems += [unknown_key(given) for given in applied.unknown]
     settings.record_provenances(applied.provenances)
     settings.cluster_enabled |= bool(settings.workers)
     problems = problems or _load_acl_file(settings) or broken_relations(settings)
@@ -293,7 +293,8 @@ def _subject(assignment: Assignment) -> str:
     return f"{assignment.provenance.place}: {assignment.name}"
 
 
-def _unknown_key(given: Assignment) -> str:
+def unknown_key(given: Assignment) -> str:
+    """Returns the error message for an unknown key of a TOML file."""
     sentence = unknown_option(given.name.replace("-", "_"), prefix="")
     return f"{given.provenance.place}: {sentence}"
 

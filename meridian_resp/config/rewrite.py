@@ -26,6 +26,7 @@ from meridian_resp.config.loading import (
     broken_relations,
     is_toml_file,
     set_defaults,
+    unknown_key,
 )
 from meridian_resp.config.parameter import Parameter
 from meridian_resp.config.parameters import PARAMETERS, Parameters, find
@@ -72,14 +73,18 @@ def rewrite(settings: Settings) -> None:
 
 
 def _with_absolute_dir(settings: Settings) -> Parameters:
-    """As in Redis, a rewritten redis.conf finds its data from any working directory.
+    """If `dir` is given, a rewritten redis.conf finds the data from any working directory.
 
     The default is not written, because a `dir` line changes the meaning of other relative paths.
     """
-    is_given = settings.origin("dir").origin is not Origin.DEFAULT
-    if settings.is_like_redis and is_given and not os.path.isabs(settings.dir):
-        return attrs.evolve(settings, dir=os.path.abspath(settings.dir))
-    return settings
+    if not settings.is_like_redis or settings.origin("dir").origin is Origin.DEFAULT:
+        return settings
+
+    def absolute(path: str) -> str:
+        return os.path.abspath(path) if path and not os.path.isabs(path) else path
+
+    archive = absolute(settings.wal_archive_dir)
+    return attrs.evolve(settings, dir=absolute(settings.dir), wal_archive_dir=archive)
 
 
 def _require_saved_password(settings: Settings) -> None:
@@ -137,7 +142,8 @@ def _restart(text: str, path: Path) -> tuple[Parameters, list[str]]:
     is_toml = is_toml_file(str(path))
     set_defaults(restarted, from_redis_conf=not is_toml)
     parse = parse_toml if is_toml else parse_redis_conf
-    return restarted, apply(with_includes(parse(text, str(path))), restarted).problems
+    applied = apply(with_includes(parse(text, str(path))), restarted)
+    return restarted, applied.problems + [unknown_key(key) for key in applied.unknown if is_toml]
 
 
 def _differing(text: str, path: Path, current: Parameters) -> list[Parameter]:

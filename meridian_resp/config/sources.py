@@ -119,8 +119,8 @@ def _included_files(pattern: str, directories: list[str], place: str) -> list[Pa
     """The files of an `include`. A pattern may match none, but a plain path must exist.
 
     Redis changes its working directory at `dir`, so a relative path is looked up there first.
-    The directory of a relative pattern must exist. Otherwise a start in another working directory
-    would skip files that may have a password.
+    A relative pattern must match a file, or begin with a directory that exists. Otherwise a start
+    in another working directory would skip files that may have a password.
     """
     for directory in (*directories, ""):
         try:
@@ -135,9 +135,11 @@ def _included_files(pattern: str, directories: list[str], place: str) -> list[Pa
         raise StartError((f"{place}: cannot read the included file {pattern}",))
     parent = Path(*takewhile(lambda part: not glob.has_magic(part), Path(pattern).parts))
     is_found = any(Path(directory, parent).is_dir() for directory in (*directories, ""))
-    if not is_found and not parent.is_absolute():
-        problem = f"there is no directory {parent} for the included files {pattern}"
-        raise StartError((f"{place}: {problem}. Create it, or use an absolute path",))
+    if not (parent.is_absolute() or (parent.parts and is_found)):
+        problem = f"no file matches {pattern}. Check the working directory"
+        raise StartError(
+            (f"{place}: {problem}, or use an absolute pattern, which may match none",)
+        )
     return []
 
 

@@ -415,10 +415,12 @@ def test_a_relative_pattern_needs_its_directory(
     """A start in the wrong working directory must not drop a password."""
     monkeypatch.chdir(tmp_path)
     arguments = ["--dir", "data", "--include", "conf.d/*/*.conf"]
-    with pytest.raises(StartError, match=r"there is no directory conf\.d for"):
+    with pytest.raises(StartError, match=r"no file matches conf\.d"):
         load(arguments)
     Path("data/conf.d").mkdir(parents=True)
     load(arguments)
+    with pytest.raises(StartError, match="no file matches secret"):
+        load(["--include", "secret*.conf"])
 
 
 @pytest.mark.parametrize("name", ["dir", "wal-archive-dir"])

@@ -211,11 +211,17 @@ def test_a_relative_dir_becomes_absolute_as_in_redis(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "redis.conf"
-    path.write_text("dir ./\n")
+    path.write_text("dir ./\nwal-archive-dir archive\n")
     monkeypatch.chdir(tmp_path)
     rewrite(load([str(path)]))
     monkeypatch.chdir("/")
-    assert load([str(path)]).dir == str(tmp_path)
+    restarted = load([str(path)])
+    assert (restarted.dir, restarted.wal_archive_dir) == (str(tmp_path), f"{tmp_path}/archive")
+
+
+def test_a_toml_file_that_has_got_an_unknown_key_is_refused() -> None:
+    with pytest.raises(RewriteError, match=r"would not start: .*foo_bar"):
+        rewritten("foo_bar = 1\n", TOML_FILE, Settings())
 
 
 @pytest.mark.parametrize("edit", ["maxmemory 1x", "requirepas word", "user alice on"])

@@ -59,7 +59,7 @@ FILES = [
     'save 900 1\nsave ""\nsave "60 2"\n',
     "requirepass 'it\\'s'\nrename-command FLUSHALL \"\"\nrename-command KEYS K\n",
     "latency-tracking-info-percentiles 50 99 99.9\nuser default on nopass ~* &* +@all\n",
-    "include common*.conf\ninclude none*.conf\ntimeout 700\n",
+    "include common*.conf\ninclude /none*.conf\ntimeout 700\n",
     "maxclients 10 # comment\n",
     "requirepass=secret\n",
     "requirepas secret\n",
