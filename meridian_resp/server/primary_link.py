@@ -479,13 +479,13 @@ async def _in_thread(call: Callable[..., T], *arguments: object) -> T:
     while True:
         try:
             result = await run_only_in_thread(call, *arguments)
-            break
         except NoThreadError:
             if trio.current_time() >= give_up_at_s:
                 raise
-        await trio.sleep(0.01)
-    await trio.lowlevel.checkpoint_if_cancelled()
-    return result
+            await trio.sleep(0.01)
+        else:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            return result
 
 
 async def _interrupt_when_cancelled(source: Source) -> None:
