@@ -82,6 +82,7 @@ async def run_inline(call: Callable[..., Any], *arguments: object, **_: object) 
 def primary(monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> Primary:
     fake = Primary(partial(trio.sleep, 3))
     monkeypatch.setattr(primary_link, "run_in_thread", run_inline)
+    monkeypatch.setattr(primary_link, "run_only_in_thread", run_inline)
     monkeypatch.setattr(primary_link, "Source", lambda *_: fake)
     monkeypatch.setattr(primary_link, "Backlog", lambda *_: nullcontext(fake))
     return fake
