@@ -77,7 +77,7 @@ def _with_absolute_dir(settings: Settings) -> Parameters:
 
     The default is not written, because a `dir` line changes the meaning of other relative paths.
     """
-    if not settings.is_like_redis or settings.origin("dir").origin is Origin.DEFAULT:
+    if not settings.has_redis_dir:
         return settings
 
     def absolute(path: str) -> str:

@@ -91,13 +91,17 @@ class Settings(Parameters):
         """The option `dir` as it was given. In a worker, `dir` is a subdirectory of it."""
         return str(self._configured.get("dir", self.dir))
 
+    @property
+    def has_redis_dir(self) -> bool:
+        """Whether `dir` is given, and the defaults are those of Redis."""
+        return self.is_like_redis and self.origin("dir").origin is not Origin.DEFAULT
+
     def located(self, path: str) -> str:
         """Resolves the path of `logfile`, `unixsocket`, `aclfile` or a `tls-*` option.
 
         With the defaults of Redis and an explicit `dir`, the path is relative to `dir`.
         """
-        is_inside = self.is_like_redis and self.origin("dir").origin is not Origin.DEFAULT
-        return os.path.join(self.server_dir, path) if path and is_inside else path
+        return os.path.join(self.server_dir, path) if path and self.has_redis_dir else path
 
     def shown(self, name: bytes) -> bytes | None:
         """The value as CONFIG GET returns it; None for unknown and hidden options."""
