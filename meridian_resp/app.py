@@ -274,8 +274,8 @@ def _engine(settings: Settings) -> Engine:
     """Returns the storage engine, which is not open yet.
 
     Raises:
-        OSError: a directory cannot be created, has only a backup or data of a Redis server, or has
-            lost its data.
+        OSError: a directory cannot be created, has only a backup, an unfinished recovery or data
+            of a Redis server, or has lost its data.
     """
     _look_for_redis_files(settings.dir)
     _look_for_backups(settings.dir)

@@ -49,7 +49,8 @@ bytes; `m`, `mb`, `g` and `gb` likewise.
   has rewritten it. The rules of `user default` replace `requirepass`, as in Redis. A relative
   `include` is looked up in the `dir` of an earlier line, and then in the working directory.
   Unlike in Redis, a relative pattern such as `conf.d/*.conf` must match a file or begin with a
-  directory that exists. Otherwise a start in another working directory could drop a password.
+  directory that exists. Otherwise a start in another working directory could skip a file that
+  sets a password.
 * **Directives without an effect** are listed in a warning at start, with the reason, unless they
   only repeat a default of Redis.
 * **Directives that protect data or access** are never ignored. The server does not start with

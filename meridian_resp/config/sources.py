@@ -116,11 +116,11 @@ def _add_with_includes(
 
 
 def _included_files(pattern: str, directories: list[str], place: str) -> list[Path]:
-    """The files of an `include`. A pattern may match none, but a plain path must exist.
+    """The files of an `include`. A plain path must exist; an absolute pattern may match none.
 
     Redis changes its working directory at `dir`, so a relative path is looked up there first.
     A relative pattern must match a file, or begin with a directory that exists. Otherwise a start
-    in another working directory would skip files that may have a password.
+    in another working directory would skip files that may set a password.
     """
     for directory in (*directories, ""):
         try:

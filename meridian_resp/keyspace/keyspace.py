@@ -426,8 +426,8 @@ class Keyspace:
         elif change is EVICTED:
             self.counters.deleted_keys += 1
         elif change is FIELDS_EXPIRED and isinstance(old, Entry):
-            hidden = old.value.take_unlogged() if isinstance(old.value, Collection) else None
-            self.counters.expired_fields += len(old.value) + len(hidden or ())
+            unlogged = old.value.take_unlogged() if isinstance(old.value, Collection) else None
+            self.counters.expired_fields += len(old.value) + len(unlogged or ())
         self._replace(database, key, old, new)
         if type(new) is Entry and new.kind == _HASH:
             database.follow_expiries(key, new)

@@ -473,7 +473,8 @@ def _next_keys(
 async def _in_thread(call: Callable[..., T], *arguments: object) -> T:
     """Never abandons the thread, because the descriptors that it uses are closed afterwards.
 
-    A file operation may be using the only thread. Giving up at once could cost a full sync.
+    If no thread can be started, it retries for `_THREAD_WAIT_S`: a file operation may soon free
+    one, and a failed link can cost a full sync.
     """
     give_up_at_s = trio.current_time() + _THREAD_WAIT_S
     while True:

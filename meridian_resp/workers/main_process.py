@@ -181,7 +181,7 @@ class MainProcess:
 
     Args:
         listeners: the shared sockets, each with whether it is for TLS.
-        directory_id: of the locked directory. No worker starts in another one with its path.
+        directory_id: identifies the locked directory. No worker starts if it was replaced.
     """
 
     def __init__(

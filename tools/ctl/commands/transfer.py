@@ -164,7 +164,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
         if loss:
             raise Failure(loss)
         following.require_no_later_write()
-        with explained("It may have dropped the imported keys"):
+        with explained("If the server has become a replica, it may have dropped the keys"):
             server.require_primary()
     text = "the server has all writes of Redis. Programs can use it now"
     yield Line(text, {"event": "complete"})
