@@ -47,6 +47,7 @@ from meridian_resp.config.sources import (
 )
 from meridian_resp.config.user_files import UsersType, read_acl_file
 from meridian_resp.config.workers import broken_with_workers
+from storage.filenames import parse_name
 
 USERS_TWICE = "users can be defined by aclfile or by user, but not by both"
 _OTHER_PASSWORDS = (
@@ -91,6 +92,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     settings.cluster_enabled |= bool(settings.workers)
     problems = problems or _load_acl_file(settings) or broken_relations(settings)
     problems += _paths_not_in_utf8(settings) + _ambiguous_directories(settings)
+    problems += _overwritten_files(settings)
     if problems:
         raise StartError(tuple(problems))
     settings.start_warnings = _warnings(line.file, applied)
@@ -139,6 +141,31 @@ def _ambiguous_directories(settings: Settings) -> list[str]:
                     f"{name} {quote(path)} has .. after a link, so it may mean {quote(followed)}"
                     f" or {quote(shortened)}. Give one of these"
                 )
+    return problems
+
+
+def _overwritten_files(settings: Settings) -> list[str]:
+    """The server writes to `pidfile` and `logfile` without looking at what they contain."""
+    needed = {
+        "the configuration file": str(settings.config_file or ""),
+        **{
+            parameter.name: settings.located(str(settings.value(parameter)))
+            for parameter in PARAMETERS
+            if parameter.name == "aclfile" or re.fullmatch(".*tls-.*-file", parameter.name)
+        },
+    }
+    problems = []
+    for name, given in (("logfile", settings.logfile), ("pidfile", settings.pidfile)):
+        path = settings.located(given)
+        if not path or (os.path.exists(path) and not os.path.isfile(path)):  # such as /dev/null
+            continue
+        with suppress(FileNotFoundError):  # the current directory is deleted
+            real = Path(os.path.realpath(path))
+            users = [it for it, file in needed.items() if Path(os.path.realpath(file)) == real]
+            if real.is_relative_to(os.path.realpath(settings.dir)) and parse_name(real.name):
+                users.append("a file of the database")
+            problems += [f"{name} {quote(path)} is also {it}. Choose another path" for it in users]
+        needed[name] = path
     return problems
 
 

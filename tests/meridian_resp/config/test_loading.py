@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import re
 import sys
 from pathlib import Path
@@ -431,6 +432,37 @@ def test_a_directory_with_two_meanings_is_refused(tmp_path: Path, name: str) -> 
     load([f"--{name}", f"{tmp_path}/current/data"])
     with pytest.raises(StartError, match=r"may mean .*releases/data"):
         load([f"--{name}", f"{tmp_path}/current/../data"])
+
+
+@pytest.mark.parametrize("name", ["pidfile", "logfile"])
+@pytest.mark.parametrize(
+    ("path", "user"),
+    [
+        ("../redis.conf", "the configuration file"),
+        ("users.acl", "aclfile"),
+        ("link", "aclfile"),
+        ("key.pem", "tls-key-file"),
+        ("CURRENT", "a file of the database"),
+        ("worker-1/segment_0000000001.wal", "a file of the database"),
+    ],
+)
+def test_a_file_that_the_server_needs_is_not_overwritten(
+    tmp_path: Path, name: str, path: str, user: str
+) -> None:
+    conf, directory = tmp_path / "redis.conf", tmp_path / "data"
+    conf.write_text(f"dir {directory}\naclfile users.acl\ntls-key-file key.pem\n")
+    directory.mkdir()
+    (directory / "users.acl").touch()
+    (directory / "link").symlink_to("users.acl")
+    load([str(conf), f"--{name}", "other"])
+    with pytest.raises(StartError, match=f"{name} .* is also {user}"):
+        load([str(conf), f"--{name}", path])
+
+
+def test_the_pidfile_does_not_replace_the_log() -> None:
+    load(["--pidfile", os.devnull, "--logfile", os.devnull])
+    with pytest.raises(StartError, match="is also logfile"):
+        load(["--pidfile", "meridian.log", "--logfile", "./meridian.log"])
 
 
 def test_a_pattern_in_an_unreadable_directory_stops_the_start(tmp_path: Path) -> None:
