@@ -65,6 +65,34 @@ def test_a_server_without_the_command_client_takes_keys(
             assert target.getdel("key") == b"1"
 
 
+@pytest.mark.parametrize("first", ["restore", "import"])
+@pytest.mark.parametrize("second", ["restore", "import"])
+def test_two_tools_that_both_find_the_server_empty_do_not_mix_their_keys(
+    single: redis.Redis, tmp_path: Path, capsys: Capture, first: str, second: str
+) -> None:
+    saving = {"restore": "backup", "import": "export"}
+    for name, command in (("first", first), ("second", second)):
+        single.set(name, 1)
+        assert ctl(single, saving[command], tmp_path / name) == 0
+        single.delete(name)
+    codes: list[int] = []
+    used_databases = Server.used_databases
+    checks_left = iter(range(2 if first == "restore" else 1, -100, -1))
+
+    def start_second_after_last_check(server: Server) -> list[int]:
+        found = used_databases(server)
+        if next(checks_left) == 1:
+            codes.append(ctl(single, second, tmp_path / "second"))
+        return found
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Server, "used_databases", start_second_after_last_check)
+        assert ctl(single, first, tmp_path / "first") == 0
+    assert codes == [1]
+    assert "another import or restore is connected" in capsys.readouterr().err
+    assert single.keys() == [b"first"]
+
+
 def test_an_export_says_that_it_lacks_the_indexes(
     single: redis.Redis, tmp_path: Path, capsys: Capture
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import signal
 import time
 from collections.abc import Iterator, Sequence
@@ -35,8 +36,15 @@ _PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUS
 _SCAN_COUNT: Final = 200
 #: A command needs this much room besides its payload.
 _COMMAND_BYTES: Final = 64 << 10
-_FOLLOWER_NAME: Final = b"meridian-ctl-follow"
 _FAILURES: Final = Failure, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError
+
+
+class Role(enum.Enum):
+    """The client name of a tool that needs the server for itself."""
+
+    FOLLOWER = b"meridian-ctl-follow"
+    #: A restore or import that needs an empty server.
+    FILLER = b"meridian-ctl-fill"
 
 
 def is_passing(answer: Answer | ErrorReply) -> bool:
@@ -119,30 +127,34 @@ class Server:
         if "master_link_status" in self.info("replication"):
             raise Failure(f"{self.connection.address} is a replica; use its primary")
 
-    def require_no_other_follower(self, *, is_follower: bool = False) -> None:
+    def require_no_rival(self, role: Role | None = None) -> None:
         """Raises Failure while `import --follow` runs, whose copy any other write would spoil.
 
         In a cluster, it sees only the connections of this node, or of all workers of its machine.
         If the server refuses CLIENT, it prints a remark instead.
 
         Args:
-            is_follower: marks this connection first. Of two imports that start together, at least
-                one then sees the other.
+            role: marks this connection first, and makes every other marked one a rival. Of two
+                tools that start together, at least one then sees the other.
         """
         try:
-            if is_follower:
-                self.call("CLIENT", "SETNAME", _FOLLOWER_NAME)
+            if role is not None:
+                self.call("CLIENT", "SETNAME", role.value)
             own_id = b"id=%d" % as_integer(self.call("CLIENT", "ID"))
             clients = as_bytes(self.call("CLIENT", "LIST")).splitlines()
         except ErrorReply as error:
-            print_remark(f"going on without checking for a running import --follow: {error}")
+            print_remark(f"going on without checking for another import or restore: {error}")
             return
+        rivals = {Role.FOLLOWER: "an import with --follow"}
+        if role is not None:
+            rivals[Role.FILLER] = "another import or restore"
         for fields in map(bytes.split, clients):
-            if b"name=" + _FOLLOWER_NAME in fields and own_id not in fields:
-                raise Failure(
-                    f"an import with --follow is connected ({readable(b' '.join(fields[:2]))})."
-                    " Stop it first, or use CLIENT KILL if the machine that ran it is down"
-                )
+            for rival, subject in rivals.items():
+                if b"name=" + rival.value in fields and own_id not in fields:
+                    raise Failure(
+                        f"{subject} is connected ({readable(b' '.join(fields[:2]))})."
+                        " Stop it first, or use CLIENT KILL if the machine that ran it is down"
+                    )
 
     def require_current(self) -> None:
         """Raises Failure for a replica without a link."""
