@@ -37,7 +37,7 @@ from cluster.journal.identity_file import Identity
 from cluster.journal.journal import DIRECTORY_NAME
 from cluster.journal.reserve import with_reserve
 from cluster.journal.state_directory import OpenedState, cluster_files, open_state, renew_state
-from cluster.journal.writer import JournalWriter
+from cluster.journal.writer import CHECK_INTERVAL_S, JournalWriter
 from cluster.membership.events import MemberChanged, MemberForgotten, MemberView
 from cluster.membership.heartbeats import PhiReading
 from cluster.membership.membership_table import MemberRow, MembershipTable, member_row
@@ -441,12 +441,16 @@ class ClusterNode:
             self._flush()
 
     async def _write_journal(self) -> None:
+        check_at = trio.current_time() + CHECK_INTERVAL_S
         while True:
             saves = self._plane.state.outbox.saves
             if self._restart is not None:
                 await self._restart_plane(self._restart)
+            elif trio.current_time() >= check_at:
+                await self._journal.check()
+                check_at = trio.current_time() + CHECK_INTERVAL_S
             elif not saves:
-                await self._journal_wakeup.wait()
+                await self._journal_wakeup.wait(max(0, check_at - trio.current_time()))
             elif await self._journal.write(write := saves.next_write()):
                 saves.is_failing = False
                 self._handle(events.Saved(write), self._io.monotonic())

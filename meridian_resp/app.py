@@ -73,7 +73,7 @@ from storage.filenames import (
     LOCK,
     UNFINISHED,
 )
-from storage.os_files import OsFileSystem, boot_id, directory_id_of, require_directory
+from storage.os_files import OsFileSystem, boot_id
 from storage.wal.archive import ARCHIVED_NAME
 
 logger = logging.getLogger("meridian")
@@ -247,8 +247,8 @@ async def run(
     with _lock_archive(settings):
         async with trio.open_nursery() as storage_nursery:
             await storage_nursery.start(engine.run)
-            directory = engine.store.files.directory
-            directory_id = directory_id_of(directory)
+            deleted_files = engine.watch_files()
+            storage_nursery.start_soon(deleted_files.run)
             opened = engine.statistics()
             if opened.recovered_batches:
                 logger.info(
@@ -261,7 +261,7 @@ async def run(
                 await _serve(engine, io, settings, table, supervisor, assignment)
             finally:
                 io.close()
-            require_directory(directory, directory_id)
+            await deleted_files.require_none()
             storage_nursery.cancel_scope.cancel()
     if engine.synced_offset < engine.appended_offset:
         logger.critical("Stopped without syncing the log: the last writes may be lost")

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import logging
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
 import trio
@@ -33,6 +33,7 @@ from storage.compaction.executor import InProcessExecutor, WorkerExecutor
 from storage.compaction.flusher import Flusher
 from storage.compaction.installer import Installer
 from storage.compaction.shares import SNAPSHOT_PERCENT, WHOLE_PERCENT
+from storage.deleted_files import DeletedFiles
 from storage.directory_copies import copy_directory
 from storage.disk_space import DiskSpace
 from storage.errors import WriteRefusedError
@@ -54,7 +55,7 @@ from storage.wal.recovery import recover_log, reopen_last
 from storage.wal.syncer import Syncer
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from storage.blocking import BlockingRunner
     from storage.compaction.executor import Executor
@@ -299,10 +300,7 @@ class Engine:
         """
         target = self.store.log.appended_offset
         self.space.resume_rewrites()
-        self._flusher.waiters += 1
-        self.store.flush_wakeup.ring()
-        self._share_out()
-        try:
+        with self._hurried_flushes():
             # The loop repeats only if a failed sync has moved records to another segment.
             while self.store.log_state(self.store.seals).base_offset < target:
                 await trio.lowlevel.checkpoint()
@@ -312,6 +310,31 @@ class Engine:
                     await self._flusher.wait_flushed(number)
                 else:
                     await self._wait_flushed_unless_failing(number)
+
+    def watch_files(self) -> DeletedFiles:
+        """Returns a watcher for the caller to run. The engine must be open, on a real disk."""
+        return DeletedFiles(self.store, self._table_set, self._run_blocking, self._flush_abandoned)
+
+    async def _flush_abandoned(self) -> None:
+        """Flushes all seals, even empty ones, once a broken segment is sealed too.
+
+        Raises WriteRefusedError if a flush fails.
+        """
+        log = self.store.log
+        with trio.move_on_after(FLUSH_GRACE_S):
+            while log.writer is not None and log.writer.broken:  # noqa: ASYNC110 (rare, and short)
+                await trio.sleep(SPARE_POLL_S)
+        if self.store.seals:
+            with self._hurried_flushes():
+                await self._wait_flushed_unless_failing(self.store.seals[-1].number)
+
+    @contextmanager
+    def _hurried_flushes(self) -> Iterator[None]:
+        self._flusher.waiters += 1
+        self.store.flush_wakeup.ring()
+        self._share_out()
+        try:
+            yield
         finally:
             self._flusher.waiters -= 1
             self._share_out()

@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from storage.errors import DirectoryLockedError
+from storage.filenames import FileKind, parse_name
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -221,12 +222,18 @@ class OsFileSystem:
     """A directory of the operating system, created with its parents if missing.
 
     `storage.files.FileSystem` documents the methods.
+
+    Attributes:
+        refusal: if set, changes of names fail with this text.
     """
 
     def __init__(self, directory: str, directory_id: str = "") -> None:
         """With a `directory_id`, names change only while the path leads to that directory."""
         self.directory = os.path.abspath(directory)
         self.directory_id = directory_id
+        self.refusal: str | None = None
+        #: By name, the inodes of the segments and manifests that were opened for writing.
+        self._inodes: dict[str, int] = {}
         self._lock: OsDirectoryLock | None = None
         if directory_id:
             require_directory(self.directory, directory_id)
@@ -238,6 +245,8 @@ class OsFileSystem:
         return os.path.join(self.directory, name)
 
     def _path_to_change(self, name: str) -> str:
+        if refusal := self.refusal:
+            raise OSError(errno.ESTALE, refusal, self.directory)
         if self._lock is not None:
             self._lock.require_in_place()
         elif self.directory_id:
@@ -245,12 +254,32 @@ class OsFileSystem:
         return self._path(name)
 
     def create(self, name: str) -> OsFile:
-        flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        return OsFile(name, os.open(self._path_to_change(name), flags, _MODE), 0, self._lock)
+        return self._open(name, os.O_CREAT | os.O_TRUNC)
 
     def open_append(self, name: str) -> OsFile:
-        descriptor = os.open(self._path_to_change(name), os.O_RDWR | os.O_CLOEXEC)
-        return OsFile(name, descriptor, os.fstat(descriptor).st_size, self._lock)
+        return self._open(name, 0)
+
+    def _open(self, name: str, flags: int) -> OsFile:
+        descriptor = os.open(self._path_to_change(name), flags | os.O_RDWR | os.O_CLOEXEC, _MODE)
+        try:
+            status = os.fstat(descriptor)
+        except OSError:
+            os.close(descriptor)
+            raise
+        if (parse_name(name) or (None,))[0] in (FileKind.SEGMENT, FileKind.MANIFEST):
+            self._inodes[name] = status.st_ino
+        return OsFile(name, descriptor, status.st_size, self._lock)
+
+    def is_in_place(self, name: str) -> bool:
+        """Returns whether a file exists. A segment or manifest must also be the one last opened.
+
+        Raises OSError if that is unknown.
+        """
+        try:
+            inode = os.stat(self._path(name)).st_ino
+        except FileNotFoundError:
+            return False
+        return inode == self._inodes.get(name, inode)
 
     def map(self, name: str) -> Mapped:
         _catch_bus_errors()
@@ -293,6 +322,7 @@ class OsFileSystem:
 
     def unlink(self, name: str) -> None:
         os.unlink(self._path_to_change(name))
+        self._inodes.pop(name, None)
 
     def sync_dir(self) -> None:
         sync_directory(self.directory)

@@ -15,7 +15,8 @@ effects.
 
 `refusal` is the reason why writes should not be tried. It is cleared when its cause has gone.
 There are two kinds:
-* hard (commit raises without trying): no usable segment, an append failed, a sync failed;
+* hard (commit raises without trying): no usable segment, an append failed, a sync failed, the
+  manifest was deleted;
 * soft (commit still works while possible, so that expiry can use the remaining space): no next
   segment could be reserved and the current one is nearly used up, or flushes are far behind.
 """
@@ -49,7 +50,7 @@ from storage.wal.recovery import replay_batch
 from storage.wal.write_ahead_log import Rewrite, WriteAheadLog
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 
     from storage.files import File, FileSystem
     from storage.wal.format import SegmentHeader
@@ -142,6 +143,7 @@ class Store:
         #: An append failed that would have extended the open segment.
         self._has_overrun = False
         self._sync_error: OSError | None = None
+        self._file_loss: str | None = None
         self._is_open = False
         self._seal_wanted = False
         self._memtable_bytes_max = options.memtable_bytes_max
@@ -497,6 +499,8 @@ class Store:
         blocked: str | None = None
         if not self._is_open:
             blocked = str(ClosedError())
+        elif self._file_loss is not None:
+            blocked = self._file_loss
         elif log.sync_failed:
             blocked = f"the write-ahead log could not be synced ({_text(self._sync_error)})"
         elif self._append_error is not None:
@@ -569,6 +573,24 @@ class Store:
         """Must be called when no segment can be reserved."""
         self._reserve_error = error
         self.assess()
+
+    def note_file_loss(self, reason: str | None) -> None:
+        """Refuses writes with this reason, until it is called with None."""
+        self._file_loss = reason
+        self.assess()
+        self._notify()
+
+    def abandon_segments(self, names: Container[str]) -> None:
+        """Stops using the open and the spare segment, if they are among these deleted files."""
+        log = self.log
+        if log.spare is not None and log.spare.name in names:
+            log.spare.close()
+            log.spare = None
+        if log.writer is not None and log.writer.file.name in names:
+            log.writer.broken = True
+            self._append_error = OSError(errno.ENOENT, "its open segment was deleted")
+        self.use_spare()
+        self.keeper_wakeup.ring()
 
     def needs_probe(self) -> bool:
         """Returns whether an append failed and the segment may be usable again."""

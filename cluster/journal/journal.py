@@ -138,6 +138,17 @@ class Journal:
             raise
         self.remove_others()
 
+    def replace_if_deleted(self) -> bool:
+        """Rewrites the journal from its open file if the directory has none; returns whether so.
+
+        Raises OSError or CorruptionError. Call it only while all records are synced.
+        """
+        if self._file is None or self._is_closed or _complete(self._files.names()):
+            return False
+        assert not self._unsynced
+        self.rewrite(self._checked_records(self._file.read_at(0, self._durable)))
+        return True
+
     def remove_others(self) -> None:
         """Deletes obsolete files. After an error, the next rewrite tries again."""
         try:
@@ -179,7 +190,10 @@ class Journal:
         self._unsynced.clear()
 
     def _durable_records(self) -> tuple[Record, ...]:
-        content = _read(self._files, self._number, self._durable)
+        return self._checked_records(self._files.read(self.name)[: self._durable])
+
+    def _checked_records(self, data: bytes) -> tuple[Record, ...]:
+        content = _parse(data, self._number)
         if content.end != self._durable:
             text = "a durable record is damaged"
             raise CorruptionError(display_name(self.name), content.end, text)
@@ -189,7 +203,7 @@ class Journal:
 def newest_content(files: FileSystem, owner: NodeId | None) -> FileContent | None:
     """Reads the newest journal of a node, or of any node if `owner` is None."""
     for number in reversed(_complete(files.names())):
-        content = _read(files, number)
+        content = _parse(files.read(file_name(number)), number)
         if owner is None or content.header.owner == owner:
             return content
     return None
@@ -214,9 +228,9 @@ def _create(files: FileSystem, number: int, data: bytes) -> File:
     return file
 
 
-def _read(files: FileSystem, number: int, length: int | None = None) -> FileContent:
+def _parse(data: bytes, number: int) -> FileContent:
     name = file_name(number)
-    content = read_file(files.read(name)[:length], display_name(name))
+    content = read_file(data, display_name(name))
     if content.header.number != number:
         text = f"the header is that of journal {content.header.number}"
         raise CorruptionError(display_name(name), 0, text)

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from cluster.journal.journal import Journal
+from cluster.journal.journal import Journal, display_name
 from cluster.journal.reserve import with_reserve
 from cluster.journal.save_queue import Write
 from cluster.journal.state_directory import OpenedState
@@ -26,6 +26,7 @@ logger = logging.getLogger(__name__)
 
 RETRY_MIN_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 1.0
 
 
 class JournalWriter:
@@ -38,6 +39,8 @@ class JournalWriter:
         self._saves = self._syncs = self._failures = 0
         #: 0 if the last write succeeded.
         self._pause_s = 0.0
+        #: The last journal for which a failed check was logged.
+        self._unchecked_name = ""
 
     async def write(self, write: Write) -> bool:
         """Makes records durable. After a failure, pauses and returns False."""
@@ -64,7 +67,12 @@ class JournalWriter:
             self._journal = state.journal
             return state
 
+    async def check(self) -> None:
+        """Writes the journal again if it was deleted. Must not run during another method."""
+        await self._run_blocking(self._replace_if_deleted)
+
     def close(self) -> None:
+        self._replace_if_deleted()
         self._journal.close()
 
     def statistics(self, waiting: int) -> JournalStatistics:
@@ -83,6 +91,17 @@ class JournalWriter:
         else:
             self._journal.append(write.records)
             self._journal.sync()
+
+    def _replace_if_deleted(self) -> None:
+        """A job that cleans up log files may match the name of the journal."""
+        name = display_name(self._journal.name)
+        try:
+            if self._journal.replace_if_deleted():
+                logger.error("Another program has deleted %s. It was written again", name)
+        except (OSError, StorageError) as failure:
+            if name != self._unchecked_name:
+                self._unchecked_name = name
+                logger.error("The next start may not find %s: %s", name, failure)
 
     def _succeeded(self) -> None:
         if self._pause_s:

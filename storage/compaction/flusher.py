@@ -277,6 +277,8 @@ class Flusher:
                 return result
         except CorruptionError as error:
             logger.error("%s; flushing from memory", error)
+        except FileNotFoundError:
+            logger.error("a log segment is missing; flushing from memory")
         finally:
             condensed = [segment.name for segment in segments if segment.is_condensed]
             with trio.CancelScope(shield=True):
