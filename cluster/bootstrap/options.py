@@ -24,6 +24,7 @@ class BootstrapOptions:
         form_timeout_s: timeout of a `Form` request.
         replicas: copies per datacenter in the new cluster.
         is_bootstrap: form a single-node cluster if no other node is known at the start.
+        seed_wait_s: with `is_bootstrap`, how long the node first waits for an answer of `seeds`.
         members_min: fewer nodes form a cluster only if an operator asks for it.
         machines_min: the same for the machines of these nodes.
         seeds: the same for nodes that do not include more than half of these.
@@ -42,6 +43,7 @@ class BootstrapOptions:
     form_timeout_s: float = 30.0
     replicas: int = 3
     is_bootstrap: bool = False
+    seed_wait_s: float = 5.0
     members_min: int = 0
     machines_min: int = 0
     seeds: frozenset[Endpoint] = frozenset()
@@ -59,6 +61,7 @@ class BootstrapOptions:
             ("incomplete_s", 0 <= self.incomplete_s < self.abort_s, "below abort_s"),
             ("query_s", self.query_s > 0, "more than 0"),
             ("abort_s", self.abort_s > round_s, f"more than {round_s}"),
+            ("seed_wait_s", self.seed_wait_s >= 0, "at least 0"),
             ("replicas", self.replicas >= 1, "at least 1"),
             ("aborted_max", self.aborted_max >= 1, "at least 1"),
         ):

@@ -187,7 +187,9 @@ class Proposer:
         if self._requests:
             return max(state.stable_since, self._retry_at)
         if not others:
-            return state.stable_since
+            # After a lost disk, the seeds are the cluster that this node has formed before.
+            is_waiting = state.options.is_bootstrap and self._missing_seeds(())
+            return state.stable_since + (state.options.seed_wait_s if is_waiting else 0)
         delay_s = candidates.index(state.own) * state.options.candidate_delay_s
         return max(stable_at + delay_s, self._retry_at)
 

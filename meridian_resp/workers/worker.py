@@ -105,11 +105,13 @@ class Assignment:
     def adjust(self, options: ClusterOptions) -> ClusterOptions:
         """Lets a new cluster wait for all workers of this machine, and for the other machines."""
         server = self.settings.as_configured()
+        # A single worker gets `cluster-bootstrap` itself, and waits briefly for the seeds.
+        ignores_seeds = server.cluster_bootstrap and server.workers > 1
         bootstrap = attrs.evolve(
             options.control.bootstrap,
             members_min=server.workers,
             machines_min=machines_needed(server),
-            seeds=frozenset(() if server.cluster_bootstrap else seed_endpoints(server)),
+            seeds=frozenset(() if ignores_seeds else seed_endpoints(server)),
         )
         return attrs.evolve(options, control=attrs.evolve(options.control, bootstrap=bootstrap))
 

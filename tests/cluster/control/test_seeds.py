@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from cluster import requests as r
 from cluster.bootstrap.options import BootstrapOptions
@@ -56,3 +57,17 @@ def test_nodes_that_were_reset_form_a_cluster_without_their_seeds() -> None:
     world.must(first, r.Meet((second.port.endpoint,)))
     world.run_until(lambda: all(machine.map for machine in others))
     assert map_of(first).cluster == map_of(second).cluster != former
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_an_empty_bootstrap_node_forms_a_cluster_only_if_no_seed_answers(
+    is_reachable: bool,
+) -> None:
+    world = seeded(3, 3)
+    world.run_until(world.is_agreed)
+    if not is_reachable:
+        world.network.divide({machine.port.number for machine in world.machines})
+    bootstrap = evolve(world.options.bootstrap, is_bootstrap=True)
+    empty = world.world.add(evolve(world.options, bootstrap=bootstrap))
+    world.run_until(lambda: empty.map is not None)
+    assert (map_of(empty).cluster == map_of(world.machines[0]).cluster) == is_reachable
