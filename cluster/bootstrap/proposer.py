@@ -33,7 +33,7 @@ from cluster.transport.messages import (
 _DOUBLINGS_MAX = 4
 _NO_CANDIDATE = "No cluster can be formed, because no known node has the rebalancer role"
 _DATA_WITHOUT_ROLE = (
-    "This node has keys, so it cannot join a cluster. It needs the rebalancer role to form its own"
+    "This node has keys, so it cannot join a cluster. It needs the {} role to form its own"
 )
 
 
@@ -65,9 +65,11 @@ class Proposer:
         start_at, state = self._start_at(), self._state
         if start_at is None or state.now < start_at:
             return
-        if not _may_vote(state.live[state.own]):
+        if role := self._missing_role(state.live[state.own]):
             self._retry_at = state.now + state.options.warning_interval_s
-            state.warn_rarely(_DATA_WITHOUT_ROLE if state.has_data() else _NO_CANDIDATE)
+            state.warn_rarely(
+                _DATA_WITHOUT_ROLE.format(role) if state.has_data() else _NO_CANDIDATE
+            )
         elif state.has_data() or not state.unformed():
             self._commit(self._compose(()))
         elif self._are_enough(state.unformed()):
@@ -118,6 +120,8 @@ class Proposer:
             error = "ERR this node is in a cluster already"
         elif own is None or not _may_vote(own):
             error = "ERR this node does not have the rebalancer role, ask one that has it"
+        elif role := self._missing_role(own):
+            error = f"ERR this node has keys, so it needs the {role} role to form a cluster"
         elif state.sees_cluster() and not state.has_data():
             error = "ERR this node is connected to a cluster, which will add it"
         else:
@@ -177,7 +181,9 @@ class Proposer:
         if state.has_data():
             if (state.durable.is_detached or state.copies()) and not self._requests:
                 return None
-            return state.stable_since if _may_vote(own) else max(stable_at, self._retry_at)
+            return (
+                max(stable_at, self._retry_at) if self._missing_role(own) else state.stable_since
+            )
         others = state.unformed()
         if state.sees_cluster() or not (others or self._may_form_alone()):
             return None
@@ -192,6 +198,14 @@ class Proposer:
             return state.stable_since + (state.options.seed_wait_s if is_waiting else 0)
         delay_s = candidates.index(state.own) * state.options.candidate_delay_s
         return max(stable_at + delay_s, self._retry_at)
+
+    def _missing_role(self, own: MemberView) -> str:
+        """Names a role that this node lacks to form a cluster; empty if there is none."""
+        if not _may_vote(own):
+            return "rebalancer"
+        # Its keys become part of the cluster only if it gets the first partitions.
+        is_storage = Role.STORAGE in own.metadata.roles
+        return "storage" if not is_storage and self._state.has_data() else ""
 
     def _may_form_alone(self) -> bool:
         durable = self._state.durable

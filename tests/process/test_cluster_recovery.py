@@ -489,3 +489,18 @@ def test_keys_that_a_member_got_as_a_single_server_are_not_hidden(tmp_path: Path
         shutil.rmtree(node.directory / "cluster")
         node.start()
         wait_until(lambda: node.ask("GET a") == b"1", 60, "the key is served")
+
+
+def test_a_single_server_needs_the_storage_role_to_become_a_cluster(tmp_path: Path) -> None:
+    with cluster_of(tmp_path, 1, options=OPTIONS) as (node,):
+        node.stop()
+        shutil.rmtree(node.directory)
+        with running(node.directory) as server, server.connect() as wire:
+            assert wire.ask("SET a 1") == b"+OK"
+        node.options = (*OPTIONS, "--roles", "coordinator rebalancer")
+        node.start()
+        assert b"needs the storage role" in node.ask("MERIDIAN FORM")
+        node.stop()
+        node.options = OPTIONS
+        node.start()
+        wait_until(lambda: node.ask("GET a") == b"1", 60, "the key is served")
