@@ -271,6 +271,14 @@ class ClusterNode:
         return state.is_unverified and state.map is not None
 
     @property
+    def may_adopt_keys(self) -> bool:
+        """Whether the keys of a former single server can still become part of a cluster."""
+        current = self._plane.state.map
+        return current is None or any(
+            partition.voters == (self.own_id,) for partition in current.partitions.values()
+        )
+
+    @property
     def is_detached(self) -> bool:
         """Whether this node was removed or reset, and has not been invited since."""
         return self._plane.state.is_detached

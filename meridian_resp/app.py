@@ -381,11 +381,15 @@ def _look_for_own_keys(engine: Engine, own: Database, directory: str) -> None:
     replicated = {log.counts.keyspace for log in engine.groups.logs.values()}
     is_member = replicated and os.path.exists(os.path.join(directory, DISPLAY_NAME))
     if is_member and own.count and own.keyspace_id not in replicated:
-        raise OSError(
-            f"{os.path.abspath(directory)} contains keys that were written without"
-            " cluster-enabled, which its former cluster would not show. Remove its subdirectory"
-            f" {DIRECTORY_NAME} to form a new cluster with these keys"
-        )
+        raise _own_keys_error(directory)
+
+
+def _own_keys_error(directory: str) -> OSError:
+    return OSError(
+        f"{os.path.abspath(directory)} contains keys that were written without"
+        " cluster-enabled, which its former cluster would not show. Remove its subdirectory"
+        f" {DIRECTORY_NAME} to form a new cluster with these keys"
+    )
 
 
 async def _serve(
@@ -414,6 +418,8 @@ async def _serve(
     log_safety_copies(settings.dir)
     options = cluster_options(settings)
     cluster = await open_node(assignment.adjust(options) if assignment else options, io, data)
+    if keyspace.undivided.count and not engine.groups.logs and not cluster.may_adopt_keys:
+        raise _own_keys_error(settings.dir)
     parts = ClusterParts(cluster, cluster.peers, boot_id(settings.dir))
     async with trio.open_nursery() as cluster_nursery:
         node = Node(engine, io, keyspace, settings, table, random.Random(), parts)

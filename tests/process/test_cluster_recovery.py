@@ -504,3 +504,17 @@ def test_a_single_server_needs_the_storage_role_to_become_a_cluster(tmp_path: Pa
         node.options = OPTIONS
         node.start()
         wait_until(lambda: node.ask("GET a") == b"1", 60, "the key is served")
+
+
+def test_keys_that_a_member_without_copies_got_as_a_single_server_are_not_hidden(
+    tmp_path: Path,
+) -> None:
+    with cluster_of(tmp_path, 1, options=(*OPTIONS, "--roles", "coordinator rebalancer")) as (
+        node,
+    ):
+        assert node.ask("MERIDIAN FORM") == b"+OK"
+        node.stop()
+        with running(node.directory) as server, server.connect() as wire:
+            assert wire.ask("SET a 1") == b"+OK"
+        refused = subprocess.run(node.command(), capture_output=True, timeout=20, check=False)
+        assert b"written without cluster-enabled" in refused.stdout + refused.stderr
