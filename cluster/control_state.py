@@ -98,7 +98,9 @@ class ControlState:
         self.callbacks: dict[int, Callable[[Answer], None]] = {}
         self.resets: list[int] = []
         self.is_detached = durable.is_detached
-        self.is_unverified = log.map is not None and bool(log.map.members.keys() - {own})
+        self.is_unverified = log.map is not None and any(
+            node != own or member.endpoint != endpoint for node, member in log.map.members.items()
+        )
         self.has_contact = self.is_disputed = self.is_ended = False
 
     @property

@@ -4,7 +4,8 @@ Gossip cannot tell a copy from a node that has moved to a new address. So the ne
 to the old address, and serves nothing meanwhile. If a process with the same id answers there, the
 new one stops. The new process resumes serving if the connection fails, or after `dispute_s`.
 
-A copy that can reach no other node is not detected.
+A copy that can reach no other node is not detected. Nor is a copy of the only member that starts
+before the original.
 """
 
 from __future__ import annotations

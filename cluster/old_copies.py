@@ -125,9 +125,12 @@ class OldCopies:
 
     def note_vacant(self, endpoint: Endpoint) -> None:
         """Notes that no process with this node's id answers at an address."""
-        if self._state.map is not None and endpoint == self._former_address():
+        current = self._state.map
+        if current is not None and endpoint == self._former_address():
             self._is_former_address_vacant = True
-            self.map_changed(self._state.map)
+            self.map_changed(current)
+            if len(current.members) == 1:  # there is no other member to wait for
+                self._remaining_s = 0.0
 
     def _former_address(self) -> Endpoint | None:
         """Returns another address at which a process with this node's id may still run."""

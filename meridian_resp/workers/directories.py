@@ -12,10 +12,13 @@ from __future__ import annotations
 
 import os
 import re
+from pathlib import Path
 from typing import Final
 
-from cluster.journal.identity_file import DISPLAY_NAME
+from cluster.identity import NodeId
+from cluster.journal.identity_file import DISPLAY_NAME, decode_identity
 from meridian_resp.config.workers import NAME_PREFIX, worker_name
+from storage.errors import StorageError
 from storage.filenames import CURRENT, FileKind, parse_name
 from storage.os_files import OsFileSystem
 
@@ -63,12 +66,29 @@ def require_complete(directory: str, count: int) -> None:
     numbers = workers_in(directory)
     for number in numbers:
         require_present(directory, number)
+    _require_no_copy(directory, numbers)
     if numbers and numbers[-1] > count:
         raise OSError(
             f"{path} contains the data of {numbers[-1]} workers, so keys would be missing with"
             f" {count}. Start with --workers {numbers[-1]}. To use fewer, run `meridian-ctl"
             " decommission` for the last ones first. See docs/workers.md"
         )
+
+
+def _require_no_copy(directory: str, numbers: list[int]) -> None:
+    """Two workers with one node id would each serve their own keys."""
+    first_with: dict[NodeId, int] = {}
+    for number in numbers:
+        path = Path(directory, worker_name(number)).absolute()
+        try:
+            node = decode_identity((path / DISPLAY_NAME).read_bytes()).node
+        except (OSError, StorageError):
+            continue  # the worker is new, or reports the problem itself
+        if (first := first_with.setdefault(node, number)) != number:
+            raise OSError(
+                f"{path} has the same node id as {worker_name(first)}, so one is a copy. Remove"
+                " the copy. A new worker starts without a directory, and then gets its keys"
+            )
 
 
 def require_present(directory: str, number: int) -> None:

@@ -509,10 +509,9 @@ def test_a_single_server_needs_the_storage_role_to_become_a_cluster(tmp_path: Pa
 def test_keys_that_a_member_without_copies_got_as_a_single_server_are_not_hidden(
     tmp_path: Path,
 ) -> None:
-    with cluster_of(tmp_path, 1, options=(*OPTIONS, "--roles", "coordinator rebalancer")) as (
-        node,
-    ):
-        assert node.ask("MERIDIAN FORM") == b"+OK"
+    options = *OPTIONS, "--roles", "coordinator rebalancer"
+    with cluster_of(tmp_path, 1, options=options) as (node,):
+        assert ctl(node, "form") == 0
         node.stop()
         with running(node.directory) as server, server.connect() as wire:
             assert wire.ask("SET a 1") == b"+OK"

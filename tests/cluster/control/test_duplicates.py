@@ -8,6 +8,7 @@ from attrs import evolve
 from cluster.identity import Endpoint, Generation
 from cluster.membership.events import IdentityConflict
 from cluster.options import ControlOptions
+from cluster.requests import Form
 from tests.cluster.control.calm_world import CALM, CalmWorld, formed, map_of
 from tests.sim.cluster_world import SimulatedMachine
 
@@ -29,6 +30,29 @@ def test_a_copy_stops_without_serving(count: int, is_leader: bool) -> None:
     assert not world.network.run_for(20.0, lambda: copy.map is not None)
     assert f"at {original.port.endpoint}, has this node's id" in copy.stopped_for
     assert map_of(original).members[original.node].endpoint == original.port.endpoint
+
+
+def only_member() -> CalmWorld:
+    world = CalmWorld(1)
+    world.world.is_stop_expected = True
+    world.must(world.machines[0], Form())
+    world.run(5.0)
+    return world
+
+
+def test_a_copy_of_the_only_member_stops_without_serving() -> None:
+    world = only_member()
+    copy = start_copy(world, world.machines[0])
+    assert not world.network.run_for(20.0, lambda: copy.map is not None)
+    assert "has this node's id" in copy.stopped_for
+
+
+def test_the_only_member_serves_at_its_new_address() -> None:
+    world = only_member()
+    world.world.crash(old := world.machines[0], "kept")
+    moved = start_copy(world, old)
+    world.run_until(lambda: moved.map is not None, 1.0)
+    world.run_until(lambda: map_of(moved).members[old.node].endpoint == moved.port.endpoint)
 
 
 def test_a_moved_node_serves_at_its_new_address() -> None:

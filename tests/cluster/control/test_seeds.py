@@ -65,9 +65,10 @@ def test_an_empty_bootstrap_node_forms_a_cluster_only_if_no_seed_answers(
 ) -> None:
     world = seeded(3, 3)
     world.run_until(world.is_agreed)
-    if not is_reachable:
-        world.network.divide({machine.port.number for machine in world.machines})
+    first = map_of(world.machines[0])
+    for machine in () if is_reachable else world.machines:
+        world.world.crash(machine, "kept")
     bootstrap = evolve(world.options.bootstrap, is_bootstrap=True)
     empty = world.world.add(evolve(world.options, bootstrap=bootstrap))
     world.run_until(lambda: empty.map is not None)
-    assert (map_of(empty).cluster == map_of(world.machines[0]).cluster) == is_reachable
+    assert (map_of(empty).cluster == first.cluster) == is_reachable

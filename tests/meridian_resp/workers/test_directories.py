@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import shutil
 from pathlib import Path
+from random import Random
 
 import pytest
 
+from cluster.journal.identity_file import encode_identity, new_identity
 from meridian_resp.workers.directories import mark, require_complete, require_no_workers
 
 
@@ -64,3 +66,13 @@ def test_data_of_a_single_server_is_refused(tmp_path: Path, name: str) -> None:
     (tmp_path / name).touch()
     with pytest.raises(OSError, match="data of a server without workers"):
         require_complete(str(tmp_path), 2)
+
+
+def test_a_copy_of_another_worker_is_refused(three: Path) -> None:
+    for number in (1, 2, 3):
+        identity = encode_identity(new_identity(Random(number)))
+        (three / f"worker-{number}/cluster/node").write_bytes(identity)
+    require_complete(str(three), 4)
+    shutil.copytree(three / "worker-2", three / "worker-4")
+    with pytest.raises(OSError, match="worker-4 has the same node id as worker-2"):
+        require_complete(str(three), 4)
