@@ -39,9 +39,18 @@ def workers_in(directory: str) -> list[int]:
 def has_retired(directory: str, number: int) -> bool:
     """Returns whether a worker has left the cluster, and no older copy has replaced its data."""
     path = os.path.join(directory, worker_name(number))
-    has_data = os.path.exists(os.path.join(path, CURRENT))
-    is_replaced = has_data and not os.path.exists(os.path.join(path, _RETIRED_INSIDE))
-    return os.path.exists(path + _RETIRED) and not is_replaced
+    if not os.path.exists(path + _RETIRED):
+        return False
+    return not _exists(path, CURRENT) or _exists(path, _RETIRED_INSIDE)
+
+
+def _exists(directory: str, name: str) -> bool:
+    """Raises OSError if that is unknown. A missing permission must not look like lost data."""
+    try:
+        os.stat(os.path.join(directory, name))
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def require_no_workers(directory: str) -> None:
@@ -94,7 +103,7 @@ def _require_no_copy(directory: str, numbers: list[int]) -> None:
 def require_present(directory: str, number: int) -> None:
     """Raises OSError if a worker has lost its directory."""
     path = os.path.abspath(os.path.join(directory, worker_name(number)))
-    is_present = all(os.path.exists(os.path.join(path, name)) for name in (CURRENT, DISPLAY_NAME))
+    is_present = all(_exists(path, name) for name in (CURRENT, DISPLAY_NAME))
     if not is_present and os.path.exists(path + _MEMBER):
         raise OSError(
             f"the data in {path} is missing. Restore that directory. If it is lost, remove it and"

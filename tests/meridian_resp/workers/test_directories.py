@@ -76,3 +76,11 @@ def test_a_copy_of_another_worker_is_refused(three: Path) -> None:
     shutil.copytree(three / "worker-2", three / "worker-4")
     with pytest.raises(OSError, match="worker-4 has the same node id as worker-2"):
         require_complete(str(three), 4)
+
+
+def test_an_unreadable_directory_is_not_reported_as_lost(three: Path) -> None:
+    """The advice would be to remove it. Unlike a mode, a loop of links stops root too."""
+    shutil.rmtree(three / "worker-2/cluster")
+    (three / "worker-2/cluster").symlink_to("cluster")
+    with pytest.raises(OSError, match="symbolic links"):
+        require_complete(str(three), 3)
