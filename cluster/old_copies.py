@@ -130,7 +130,7 @@ class OldCopies:
             self._is_former_address_vacant = True
             self.map_changed(current)
             if len(current.members) == 1:  # there is no other member to wait for
-                self._remaining_s = 0.0
+                self._remaining_s, self._step_at = 0.0, self._state.now
 
     def _former_address(self) -> Endpoint | None:
         """Returns another address at which a process with this node's id may still run."""

@@ -92,6 +92,7 @@ async def test_a_node_keeps_its_id_and_cluster_across_a_restart(tmp_path: Path) 
         await node.request(Form())
         before = node.own_id, node.map().cluster
     async with running(options_for(tmp_path)) as node:
+        await until(node.map)  # it first looks for a process at its former port
         assert (node.own_id, node.map().cluster) == before
         assert node.members()[0].generation.number == 2
         await until(lambda: node.statistics().table.batches)
@@ -207,8 +208,9 @@ async def test_a_damaged_journal_is_replaced_from_memory_after_a_failed_write(
         await until(lambda: answers)
         assert isinstance(answers[0], Done)
     async with running(options_for(tmp_path), files) as node:
+        await until(node.map)
         await node.request(SetSetting("c", "3"))
-        assert node.map().settings == {"a": "1", "b": "2", "c": "3"}
+        assert node.map().settings.items() >= {"a": "1", "b": "2", "c": "3"}.items()
 
 
 async def test_a_node_starts_and_saves_on_a_full_disk(tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ def test_the_only_member_serves_at_its_new_address() -> None:
     world = only_member()
     world.world.crash(old := world.machines[0], "kept")
     moved = start_copy(world, old)
-    world.run_until(lambda: moved.map is not None, 1.0)
+    world.run_until(lambda: moved.map is not None, world.options.confirm_s - 1)
     world.run_until(lambda: map_of(moved).members[old.node].endpoint == moved.port.endpoint)
 
 
