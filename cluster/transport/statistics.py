@@ -27,7 +27,7 @@ _ADVICE = {
     Refusal.CLUSTER_NAME.value: "All nodes of a cluster need the same cluster-name",
     Refusal.SECRET.value: "All nodes of a cluster need the same cluster-secret",
     Refusal.DUPLICATE_ID.value: "Two processes run on copies of one data directory. Stop the copy",
-    Refusal.TLS.value: "All nodes need a cluster-tls-cert-file from the same authority",
+    Refusal.TLS.value: "All nodes need a valid cluster-tls-cert-file from the same authority",
     "seal": "All nodes of a cluster need the same cluster-name and cluster-secret",
 }
 

@@ -142,3 +142,5 @@ class TlsSession:
     def _fail(self, failure: ssl.SSLError) -> None:
         reason = failure.reason or failure.strerror or "failed"
         self.failure = reason.lower().replace("_", " ")
+        if isinstance(failure, ssl.SSLCertVerificationError):
+            self.failure += f": {failure.verify_message}"

@@ -135,6 +135,8 @@ def _load_authorities(context: ssl.SSLContext, settings: Settings) -> None:
         return
     if directory and not os.path.isdir(directory):
         raise OSError(f"tls-ca-cert-dir {directory} is not a directory")
+    if directory and not os.access(directory, os.X_OK):  # OpenSSL opens it only for a handshake
+        raise OSError(f"tls-ca-cert-dir {directory} cannot be read by the user of the server")
     try:
         context.load_verify_locations(file or None, directory or None)
     except OSError as failure:

@@ -58,7 +58,7 @@ def test_both_sides_refuse_a_foreign_authority(
     client = ours.start(is_outgoing=True)
     server = strangers.issue("server").start(is_outgoing=False)
     shake(client, server)
-    assert "certificate verify failed" in client.failure
+    assert "certificate verify failed: self" in client.failure  # "self-signed certificate ..."
 
 
 def test_an_encrypted_key_is_refused_by_name_and_without_a_prompt(authority: Authority) -> None:
