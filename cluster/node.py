@@ -455,7 +455,8 @@ class ClusterNode:
             if self._restart is not None:
                 await self._restart_plane(self._restart)
             elif trio.current_time() >= check_at:
-                await self._journal.check()
+                if not await self._journal.check():
+                    saves.is_failing = True  # the control plane then queues a rewrite
                 check_at = trio.current_time() + CHECK_INTERVAL_S
             elif not saves:
                 await self._journal_wakeup.wait(max(0, check_at - trio.current_time()))

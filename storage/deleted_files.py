@@ -4,8 +4,8 @@ Writes to a deleted file succeed, so without this check only the next start woul
 
     a log segment         is replaced, and its memtable is flushed. Nothing is lost
     a table               is reported. It stays readable until the process ends
-    the manifest, CURRENT ends all changes until the file is back, because the operator may have
-                          emptied the directory, or may be copying another one into it
+    the manifest, CURRENT is not replaced, because the operator may have emptied the directory on
+                          purpose. Writes are refused until the file is back
 
 Each system call of a thread must wait for the reactor. So a round looks at one table only.
 """
@@ -22,6 +22,7 @@ import trio
 from storage.errors import WriteRefusedError
 from storage.filenames import CURRENT, manifest_name, segment_name, table_name
 from storage.os_files import OsFileSystem, require_directory
+from storage.sstable.reader import UnreadableTable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -80,6 +81,9 @@ class DeletedFiles:
         if (refusal := _deleted(lost) if lost else None) != self._files.refusal:
             self._files.refusal = refusal
             self._store.note_file_loss(refusal)
+            if refusal is None:
+                self._reported -= {CURRENT, manifest}
+                logger.warning("%s and the manifest are back", CURRENT)
         self._report(lost, "Writes are refused. Move the files back, or export the keys")
         if lost or not missing:
             return lost
@@ -96,7 +100,9 @@ class DeletedFiles:
     def _report(self, names: set[str], consequence: str) -> None:
         if not names <= self._reported:
             self._reported |= names
-            logger.error("%s. %s. See docs/troubleshooting.md", _deleted(names), consequence)
+            logger.error(
+                "%s. %s. See docs/recovery.md#deleted-files", _deleted(names), consequence
+            )
 
     def _manifest_name(self) -> str:
         return manifest_name(self._tables.manifest.number)
@@ -107,8 +113,12 @@ class DeletedFiles:
         return [*map(segment_name, numbers), *([log.spare.name] if log.spare else [])]
 
     def _table_numbers(self) -> frozenset[int]:
-        """Leaves out the tables whose damage is reported already."""
-        return self._tables.version.numbers() - self._tables.damaged_numbers()
+        """Leaves out the tables of which this process has no readable copy either."""
+        tables = self._tables
+        unread = [
+            n for n in tables.damaged_numbers() if isinstance(tables.table(n), UnreadableTable)
+        ]
+        return tables.version.numbers().difference(unread)
 
     def _missing(self, names: list[str]) -> set[str]:
         """Blocks. Raises OSError if the whole directory was moved or removed."""

@@ -139,11 +139,19 @@ class Journal:
         self.remove_others()
 
     def replace_if_deleted(self) -> bool:
-        """Rewrites the journal from its open file if the directory has none; returns whether so.
+        """Rewrites a deleted or emptied journal from its open file; returns whether it did.
 
-        Raises OSError or CorruptionError. Call it only while all records are synced.
+        Call it only while all records are synced.
+
+        Raises:
+            OSError: the directory cannot be read or written.
+            CorruptionError: the open file was truncated too.
         """
-        if self._file is None or self._is_closed or _complete(self._files.names()):
+        if self._file is None or self._is_closed:
+            return False
+        numbers = _complete(self._files.names())
+        # logrotate leaves an empty file under the old name.
+        if numbers and (numbers != [self._number] or self._files.size(self.name)):
             return False
         assert not self._unsynced
         self.rewrite(self._checked_records(self._file.read_at(0, self._durable)))

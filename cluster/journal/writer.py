@@ -67,9 +67,12 @@ class JournalWriter:
             self._journal = state.journal
             return state
 
-    async def check(self) -> None:
-        """Writes the journal again if it was deleted. Must not run during another method."""
-        await self._run_blocking(self._replace_if_deleted)
+    async def check(self) -> bool:
+        """Writes the journal again if it was deleted. Must not run during another method.
+
+        Returns False if its records are gone, so that the caller must rewrite it from memory.
+        """
+        return await self._run_blocking(self._replace_if_deleted)
 
     def close(self) -> None:
         self._replace_if_deleted()
@@ -92,16 +95,18 @@ class JournalWriter:
             self._journal.append(write.records)
             self._journal.sync()
 
-    def _replace_if_deleted(self) -> None:
+    def _replace_if_deleted(self) -> bool:
         """A job that cleans up log files may match the name of the journal."""
         name = display_name(self._journal.name)
         try:
             if self._journal.replace_if_deleted():
-                logger.error("Another program has deleted %s. It was written again", name)
+                logger.error("another program has deleted %s. It was written again", name)
         except (OSError, StorageError) as failure:
             if name != self._unchecked_name:
                 self._unchecked_name = name
                 logger.error("The next start may not find %s: %s", name, failure)
+            return isinstance(failure, OSError)
+        return True
 
     def _succeeded(self) -> None:
         if self._pause_s:

@@ -140,3 +140,31 @@ def test_workers_survive_a_cleanup_of_logs(tmp_path: Path, number: signal.Signal
             assert main.stop() == 0
     with server.running(2):
         server.check_keys()
+
+
+@pytest.mark.parametrize("mode", ["create", "copytruncate"])
+def test_a_worker_survives_logrotate(tmp_path: Path, mode: str) -> None:
+    server = Server(tmp_path)
+    with server.running(1) as main, server.client() as client:
+        assert client.mset(KEYS)
+        (journal,) = server.directory.glob("*/cluster/*.log")
+        if mode == "create":
+            journal.rename(f"{journal}.1")
+        journal.write_bytes(b"")
+        wait_until(lambda: not journal.exists(), PATIENCE_S, "a new journal")
+        assert main.stop() == 0
+    with server.running(1):
+        server.check_keys()
+
+
+def test_a_deleted_table_is_reported_although_a_compaction_finds_it_first(tmp_path: Path) -> None:
+    with (
+        running(tmp_path, *OPTIONS, "--compaction-workers", "0") as server,
+        server.connect() as wire,
+    ):
+        fill(wire)
+        delete(tmp_path, "*.sst")
+        for _ in range(5):
+            fill(wire)
+        wait_logged(server, "is damaged")
+        assert server.stop() == 1
