@@ -42,7 +42,7 @@ def awaited_members(current: ClusterMap, reports: Mapping[NodeId, NodeReport]) -
         for node, report in reports.items()
         if isinstance(report, CopiesReport) and report.is_frozen and report.epoch >= epoch
     }
-    return [n for n, member in current.members.items() if member.is_storage and n not in frozen]
+    return [n for n in current.members if n not in frozen and current.may_have_copies(n)]
 
 
 def choose_sources(

@@ -41,6 +41,8 @@ from cluster.slots import SlotSet
 
 #: The first protocol version that places an unreported child whose placed nodes are all lost.
 _PLACING_PROTOCOL = 9
+#: The first protocol version that fails over to members without the role `storage`.
+_ANY_ROLE_PROTOCOL = 18
 _SINGLE_VOTER = "The failure of one machine can lose acknowledged writes. "
 
 
@@ -230,15 +232,24 @@ def _describe_failover(
         f"Node {member.label} does not answer. These partitions are not served until it does, or "
         "until its loss is accepted too."
         for node, member in current.members.items()
-        if member.is_storage and node not in nodes and node not in reports
+        if node not in nodes and node not in reports and current.may_have_copies(node)
     ]
     return lines
+
+
+def _may_continue(current: ClusterMap, node: NodeId) -> bool:
+    """Returns whether a failover can continue from the copies of this member."""
+    if current.protocol < _ANY_ROLE_PROTOCOL:
+        return current.members[node].is_storage
+    return current.may_have_copies(node)
 
 
 def _next_home(current: ClusterMap, nodes: Collection[NodeId]) -> str:
     """Returns the home after a loss. If it is lost, that is the largest datacenter with copies."""
     left = Counter(
-        m.datacenter for n, m in current.members.items() if m.is_storage and n not in nodes
+        m.datacenter
+        for n, m in current.members.items()
+        if n not in nodes and _may_continue(current, n)
     )
     names = [name for name in current.copies if left[name]]
     if left[current.home_datacenter] or not names:
@@ -263,7 +274,7 @@ def _without_lost(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
             f"the last copy of partition {number} would be lost, too: look again at what would "
             "be lost",
         )
-    if current.copies and any(member.is_storage for member in left.members.values()):
+    if current.copies and any(_may_continue(current, node) for node in left.members):
         left = _with_orphans(current, left, nodes)
         if isinstance(command, AcceptLossOfSlots) and left.orphans():
             left = left.with_slots_in(MAY_EMPTY, left.slots_in(MAY_EMPTY) | command.slots)

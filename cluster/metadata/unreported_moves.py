@@ -28,9 +28,7 @@ def nodes_to_ask(current: ClusterMap, lost: Collection[NodeId]) -> list[NodeId]:
     """
     if not _losing_majority(current, lost):
         return []
-    return sorted(
-        n for n, member in current.members.items() if member.is_storage and n not in lost
-    )
+    return sorted(n for n in current.members if n not in lost and current.may_have_copies(n))
 
 
 def has_unreported_move(current: ClusterMap, node: NodeId, report: NodeReport) -> bool:

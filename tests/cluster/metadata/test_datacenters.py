@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata import commands
-from cluster.metadata.failover import choose_sources
+from cluster.metadata.failover import awaited_members, choose_sources
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.loss import describe_loss
 from cluster.metadata.values import ClusterMap, MapMember
@@ -333,3 +333,23 @@ def test_the_map_refuses_a_switchover_that_would_place_a_node_twice(
     current = run(first_map(protocol), commands.SetCopies("dc2", 3), commands.SetHome("dc2"))
     _, result = apply(run(current, moved), commands.SetHome("dc1"))
     assert result.is_applied == is_applied
+
+
+@pytest.mark.parametrize("is_role_lost_first", [True, False])
+def test_a_failover_continues_from_members_that_have_lost_the_storage_role(
+    is_role_lost_first: bool,
+) -> None:
+    current = run(first_map(18), commands.SetCopies("dc2", 3))
+    updates = [
+        commands.UpdateMember(replace(current.members[node], roles=ALL_ROLES & ~Role.STORAGE))
+        for node in OTHERS
+    ]
+    current = run(current, *(updates if is_role_lost_first else ()))
+    current = run(current, commands.AcceptLoss(HOME, current.epoch))
+    current = run(current, *(() if is_role_lost_first else updates))
+    assert (current.home_datacenter, len(current.orphans())) == ("dc2", 128)
+    assert awaited_members(current, {}) == list(OTHERS)
+    held = tuple(CopyReport(p.slots, n, 1, 1, 0) for n, p in current.partitions.items())
+    reports = dict.fromkeys(OTHERS, CopiesReport(held=held))
+    current = run(current, choose_sources(current, current.orphans(), reports))
+    assert len(current.partitions) == 128 and not current.orphans()
