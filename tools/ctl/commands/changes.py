@@ -307,7 +307,7 @@ def add_consent(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--accept-empty",
         metavar="SLOTS",
-        help="with copies in other datacenters: the slots that may lose all their keys",
+        help="in a failover to another datacenter: the slots that may lose all their keys",
     )
 
 

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from cluster.metadata.values import TAKEN_BACK_PREFIX
+from cluster.metadata.values import COPIES_PREFIX, TAKEN_BACK_PREFIX
 from cluster.overview import KEEPS_COPIES
 from cluster.slots import SlotSet
 from tools.ctl.cluster import Cluster, Node, Status, cluster_of
@@ -89,12 +89,29 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
         nodes = [it.node for it in cluster.nodes() if it.is_member and it.datacenter == name]
         if not nodes:
             raise Failure(f"no member is in datacenter {name}; meridian-ctl nodes lists them")
-        unowned = cluster.status().slots_unowned
+        before = cluster.status()
+        if not any(setting.startswith(COPIES_PREFIX) for setting in before.settings):
+            _require_consent_to_empty(cluster, nodes, options.accept_empty)
         yield from accept_loss(cluster, nodes, options)
         if options.wait:
             status = yield from _wait_until(cluster, _is_at_home)
-            require_no_lost_slots(status, unowned)
+            require_no_lost_slots(status, before.slots_unowned)
             yield _last_line(status)
+
+
+def _require_consent_to_empty(cluster: Cluster, nodes: Sequence[str], named: str | None) -> None:
+    """Without remote copies, the server empties the lost slots even if they are not named."""
+    lost = [it for it in cluster.map().partitions if set(nodes).issuperset(it.voters or it.wanted)]
+    empty = SlotSet.union(SlotSet.parse(it.slots) for it in lost)
+    try:
+        accepted = SlotSet.parse(named or "")
+    except ValueError as error:
+        raise Failure(f"--accept-empty: {error}", 2) from None
+    if empty - accepted:
+        raise Failure(
+            "nothing was changed, because no other datacenter has copies. To give up all keys of"
+            f" the lost slots, add --accept-empty '{empty}'"
+        )
 
 
 def _is_in_sync(status: Status, name: str) -> bool:
@@ -110,10 +127,9 @@ def _has_switched(cluster: Cluster, status: Status, name: str) -> bool:
         raise Failure(f"another command has made {status.home_datacenter} the home meanwhile")
     if not _is_at_home(status) or any(it.startswith(TAKEN_BACK_PREFIX) for it in status.settings):
         return False
-    if not status.datacenters:  # without remote copies, members of any datacenter may vote
-        return True
     _require_placed_in(cluster, status)  # first, because such a node may also keep its vote
-    return _has_metadata_voters(cluster.nodes(), name)
+    # Without remote copies, members of any datacenter may vote.
+    return not status.datacenters or _has_metadata_voters(cluster.nodes(), name)
 
 
 def _has_metadata_voters(nodes: Sequence[Node], home: str) -> bool:
@@ -160,9 +176,9 @@ def _require_placed_in(cluster: Cluster, status: Status) -> None:
     away = [it for it in cluster.map().partitions if outside.intersection(it.wanted)]
     if slots := SlotSet.union(SlotSet.parse(it.slots) for it in away):
         raise Failure(
-            f"the slots {slots} are placed outside {home}. Do not stop the old home yet. Run"
-            f" `meridian-ctl settings unpin {slots}` and `meridian-ctl commit --wait`, and repeat"
-            " this command"
+            f"the slots {slots} are placed outside {home}. Do not stop the old home yet. Make sure"
+            f" that {home} has active nodes, run `meridian-ctl settings unpin {slots}` and"
+            " `meridian-ctl commit --wait`, and repeat this command"
         )
 
 

@@ -17,12 +17,13 @@ from cluster.metadata.commands import (
     ReportVoters,
     SetCopies,
     SetHome,
+    SetMemberState,
     UpdateMember,
     VoterReport,
 )
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import MetadataStatus
-from cluster.metadata.values import ClusterMap
+from cluster.metadata.values import ClusterMap, MemberState
 from cluster.placement.planning import make_cluster_plan
 from cluster.reports import CopiesReport, RemoteReport
 from cluster.requests import Done, Request
@@ -51,7 +52,11 @@ def set_metadata_voters(cluster: FakeCluster, numbers: Iterable[int]) -> None:
 
 @pytest.mark.parametrize("is_done", [True, False])
 @pytest.mark.parametrize(
-    "command", ["datacenter failover --accept-loss dc1", f"recover --accept-loss {node_id(1)}"]
+    "command",
+    [
+        "datacenter failover --accept-loss dc1 --accept-empty 0-16383",
+        f"recover --accept-loss {node_id(1)}",
+    ],
 )
 def test_an_accepted_loss_succeeds_only_if_no_slots_are_left_unassigned(
     capsys: pytest.CaptureFixture[str], command: str, is_done: bool
@@ -67,6 +72,33 @@ def test_an_accepted_loss_succeeds_only_if_no_slots_are_left_unassigned(
     code, lines, complaint = ran(cluster, capsys, *command.split(), "--yes", "--wait")
     assert (code == 0) == is_done and (is_done or "done" not in lines)
     assert ("no copy of 128 slots" in complaint) != is_done
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [("dc2", 0), ("dc1", 1), ("dc1 --accept-empty 0-99", 1), ("dc1 --accept-empty 0-16383", 0)],
+)
+def test_a_failover_without_copies_empties_only_the_named_slots(
+    capsys: pytest.CaptureFixture[str], words: str, expected: int
+) -> None:
+    cluster, requests = fake_cluster(run(with_copies(), SetCopies("dc2", 0))), []
+    cluster.on_request, cluster.answer = requests.append, lambda _: Done("a loss", 1)
+    command = f"datacenter failover --yes --accept-loss {words}"
+    code, _, complaint = ran(cluster, capsys, *command.split())
+    assert (code, bool(requests)) == (expected, not expected)
+    assert ("--accept-empty '0-16383'" in complaint) == bool(expected)
+
+
+def test_without_copies_a_switchover_fails_if_the_data_is_elsewhere(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current = initial_map(initial_of([capable(0), capable(1, "dc2")]))
+    current = run(current, SetMemberState(node_id(0), MemberState.DRAINING))
+    current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
+    monkeypatch.setattr(datacenters, "Pace", lambda: Pace(interval_s=0, stuck_s=0))
+    cluster = fake_cluster(current)
+    code, _, complaint = ran(cluster, capsys, "datacenter", "switchover", "dc1", "--wait")
+    assert code == 1 and "Do not stop the old home" in complaint
 
 
 def test_a_switchover_that_was_taken_back_fails(capsys: pytest.CaptureFixture[str]) -> None:
