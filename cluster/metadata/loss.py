@@ -130,10 +130,7 @@ def describe_loss(
         lines.append("Restored copies that have not caught up count as missing.")
     lines = lines or ["Every partition has enough copies on other nodes, so no key is lost."]
     lines += _describe_fewer_voters(current, nodes, numbers)
-    left = sum(
-        member.is_storage and member.datacenter == home and node not in nodes
-        for node, member in current.members.items()
-    )
+    left = _count_remaining(current, nodes)[home]
     if current.copies and 0 < left < current.replicas:
         lines.append(f"Afterwards, {describe_few_voters(current, home, left)}.")
     return lines
@@ -246,15 +243,23 @@ def _may_continue(current: ClusterMap, node: NodeId) -> bool:
 
 def _next_home(current: ClusterMap, nodes: Collection[NodeId]) -> str:
     """Returns the home after a loss. If it is lost, that is the largest datacenter with copies."""
-    left = Counter(
-        m.datacenter
-        for n, m in current.members.items()
-        if n not in nodes and _may_continue(current, n)
-    )
+    left = _count_remaining(current, nodes)
     names = [name for name in current.copies if left[name]]
     if left[current.home_datacenter] or not names:
         return current.home_datacenter
     return min(names, key=lambda name: (-left[name], name))
+
+
+def _count_remaining(current: ClusterMap, nodes: Collection[NodeId]) -> Counter[str]:
+    """Counts the storage members of each datacenter, without the lost nodes.
+
+    Members that have lost the role count only if there would be no home without them.
+    """
+    members = [member for node, member in current.members.items() if node not in nodes]
+    left = Counter(member.datacenter for member in members if member.is_storage)
+    if any(left[name] for name in (current.home_datacenter, *current.copies)):
+        return left
+    return Counter(it.datacenter for it in members if _may_continue(current, it.node))
 
 
 def accept_loss(current: ClusterMap, command: AcceptLoss) -> ClusterMap:
@@ -317,6 +322,9 @@ def _with_orphans(current: ClusterMap, left: ClusterMap, nodes: set[NodeId]) -> 
             changed[number] = placed_on_voters(left, partition)
     if unplaced := {number: () for number, p in changed.items() if not p.placements}:
         storing = [member for member in left.members.values() if member.is_storage]
+        storing = storing or [
+            it for it in left.members.values() if _may_continue(current, it.node)
+        ]
         for number, placed in spread_partitions(left, storing, old=unplaced, pinned={}).items():
             changed[number] = replace(changed[number], placements=placed)
     return with_partitions(left, *changed.values())

@@ -380,7 +380,9 @@ class ClusterMap(Value, frozen=True):
 
     def may_have_copies(self, node: NodeId) -> bool:
         """A member keeps its copies for some time after it has lost the role `storage`."""
-        return self.members[node].is_storage or bool(self.partitions_with(node))
+        if self.members[node].is_storage or node in self.cancelled_moves:
+            return True
+        return bool(self.partitions_with(node))
 
     def orphans(self) -> list[MapPartition]:
         """Returns the partitions whose voters were all lost, during a failover (failover.py)."""

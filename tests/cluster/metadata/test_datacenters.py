@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from cluster.identity import NodeId
 from cluster.membership.node_metadata import ALL_ROLES, Role
 from cluster.metadata import commands
 from cluster.metadata.failover import awaited_members, choose_sources
@@ -340,16 +341,28 @@ def test_a_failover_continues_from_members_that_have_lost_the_storage_role(
     is_role_lost_first: bool,
 ) -> None:
     current = run(first_map(18), commands.SetCopies("dc2", 3))
-    updates = [
-        commands.UpdateMember(replace(current.members[node], roles=ALL_ROLES & ~Role.STORAGE))
-        for node in OTHERS
-    ]
-    current = run(current, *(updates if is_role_lost_first else ()))
+    current = without_storage(current, *(OTHERS if is_role_lost_first else ()))
     current = run(current, commands.AcceptLoss(HOME, current.epoch))
-    current = run(current, *(() if is_role_lost_first else updates))
+    current = without_storage(current, *(() if is_role_lost_first else OTHERS))
     assert (current.home_datacenter, len(current.orphans())) == ("dc2", 128)
     assert awaited_members(current, {}) == list(OTHERS)
     held = tuple(CopyReport(p.slots, n, 1, 1, 0) for n, p in current.partitions.items())
     reports = dict.fromkeys(OTHERS, CopiesReport(held=held))
     current = run(current, choose_sources(current, current.orphans(), reports))
     assert len(current.partitions) == 128 and not current.orphans()
+
+
+def without_storage(current: ClusterMap, *nodes: NodeId) -> ClusterMap:
+    members = [replace(current.members[node], roles=ALL_ROLES & ~Role.STORAGE) for node in nodes]
+    return run(current, *map(commands.UpdateMember, members))
+
+
+def test_a_member_without_the_storage_role_does_not_keep_the_home_from_failing_over() -> None:
+    current = without_storage(run(first_map(18), commands.SetCopies("dc2", 3)), HOME[3])
+    assert run(current, commands.AcceptLoss(HOME[:3], current.epoch)).home_datacenter == "dc2"
+
+
+def test_orphans_without_a_copy_are_placed_although_no_storage_member_is_left() -> None:
+    current = without_storage(run(first_map(18), commands.SetCopies("dc2", 1)), *OTHERS[1:])
+    current = run(current, commands.AcceptLoss((*HOME, OTHERS[0]), current.epoch))
+    assert all(partition.placements for partition in current.partitions.values())
