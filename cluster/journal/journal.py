@@ -19,6 +19,7 @@ from typing import Final
 from cluster.identity import NodeId
 from cluster.journal.file_format import (
     HEADER_BYTES,
+    MAGIC,
     MARK_AT,
     FileContent,
     FileHeader,
@@ -150,8 +151,9 @@ class Journal:
         if self._file is None or self._is_closed:
             return False
         numbers = _complete(self._files.names())
-        # logrotate leaves an empty file under the old name.
-        if numbers and (numbers != [self._number] or self._files.size(self.name)):
+        # logrotate leaves an empty file. If it has truncated this one, appends leave a hole.
+        is_own = numbers == [self._number]
+        if numbers and (not is_own or self._files.read(self.name, 0, len(MAGIC)) == MAGIC):
             return False
         assert not self._unsynced
         self.rewrite(self._checked_records(self._file.read_at(0, self._durable)))

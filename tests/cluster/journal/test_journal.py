@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 from random import Random
 
 import pytest
@@ -335,3 +336,15 @@ def test_a_new_file_does_not_omit_a_damaged_record_whose_mark_was_not_written() 
     files.open_append(journal.name).write_at(journal.size_bytes - 3, b"???")
     with pytest.raises(CorruptionError, match="a durable record is damaged"):
         save(journal, TWO)
+
+
+def test_a_truncated_journal_is_noticed_after_further_appends() -> None:
+    files = CrashableFileSystem()
+    journal, _ = open_journal(files)
+    save(journal, ONE)
+    assert not journal.replace_if_deleted()
+    with closing(files.open_append(journal.name)) as file:
+        file.truncate(0)
+    save(journal, TWO)
+    with pytest.raises(CorruptionError):
+        journal.replace_if_deleted()
