@@ -108,6 +108,7 @@ def _require_consent_to_empty(cluster: Cluster, nodes: Sequence[str], named: str
     except ValueError as error:
         raise Failure(f"--accept-empty: {error}", 2) from None
     if empty - accepted:
+        cluster.document("LOSS", *nodes)  # fails with a better reason if a node is alive
         raise Failure(
             "nothing was changed, because no other datacenter has copies. To give up all keys of"
             f" the lost slots, add --accept-empty '{empty}'"

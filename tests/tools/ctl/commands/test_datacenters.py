@@ -85,7 +85,8 @@ def test_a_failover_without_copies_empties_only_the_named_slots(
     cluster.on_request, cluster.answer = requests.append, lambda _: Done("a loss", 1)
     command = f"datacenter failover --yes --accept-loss {words}"
     code, _, complaint = ran(cluster, capsys, *command.split())
-    assert (code, bool(requests)) == (expected, not expected)
+    assert code == expected
+    assert any(isinstance(it, AcceptLoss) for it in requests) == (not expected)
     assert ("--accept-empty '0-16383'" in complaint) == bool(expected)
 
 
