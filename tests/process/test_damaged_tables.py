@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -121,7 +122,11 @@ def test_a_server_goes_on_while_its_tables_are_damaged(tmp_path: Path, seed: int
             vandal.stop.set()
             vandal.join()
         client.read(wire)
-        assert server.stop() == 0
+        code = server.stop()
+    # A stop fails only if the next start will miss a deleted table.
+    named = re.findall(r"cannot run: .* deleted or replaced (table_\d+\.sst)", "".join(server.log))
+    assert code == len(named)
+    assert all(name in vandal.damaged and not (tmp_path / name).exists() for name in named)
     with running(tmp_path, *OPTIONS) as server, server.connect() as wire:
         client.read(wire)
         assert server.stop() == 0
