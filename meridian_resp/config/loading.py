@@ -12,6 +12,9 @@ from pathlib import Path
 
 import attrs
 
+from cluster.journal.file_format import file_number
+from cluster.journal.identity_file import DISPLAY_NAME
+from cluster.journal.journal import DIRECTORY_NAME
 from meridian_resp.config.command_line import CommandLine, parse_command_line, unknown_option
 from meridian_resp.config.component_options import (
     gossip_host,
@@ -146,14 +149,12 @@ def _ambiguous_directories(settings: Settings) -> list[str]:
 
 def _overwritten_files(settings: Settings) -> list[str]:
     """The server writes to `pidfile` and `logfile` without looking at what they contain."""
-    needed = {
-        "the configuration file": str(settings.config_file or ""),
-        **{
-            parameter.name: settings.located(str(settings.value(parameter)))
-            for parameter in PARAMETERS
-            if parameter.name == "aclfile" or re.fullmatch(".*tls-.*-file", parameter.name)
-        },
-    }
+    needed = {"the configuration file": str(settings.config_file or "")}
+    for parameter in PARAMETERS:
+        if re.fullmatch("aclfile|tls-.*-file", parameter.name):
+            needed[parameter.name] = settings.located(str(settings.value(parameter)))
+        elif re.fullmatch("cluster-tls-.*-file", parameter.name):  # never relative to `dir`
+            needed[parameter.name] = str(settings.value(parameter))
     problems = []
     for name, given in (("logfile", settings.logfile), ("pidfile", settings.pidfile)):
         path = settings.located(given)
@@ -162,11 +163,16 @@ def _overwritten_files(settings: Settings) -> list[str]:
         with suppress(FileNotFoundError):  # the current directory is deleted
             real = Path(os.path.realpath(path))
             users = [it for it, file in needed.items() if Path(os.path.realpath(file)) == real]
-            if real.is_relative_to(os.path.realpath(settings.dir)) and parse_name(real.name):
+            if real.is_relative_to(os.path.realpath(settings.dir)) and _is_data_file(real):
                 users.append("a file of the database")
             problems += [f"{name} {quote(path)} is also {it}. Choose another path" for it in users]
         needed[name] = path
     return problems
+
+
+def _is_data_file(path: Path) -> bool:
+    is_journal = path.parent.name == DIRECTORY_NAME and file_number(path.name) is not None
+    return is_journal or path.match(DISPLAY_NAME) or parse_name(path.name) is not None
 
 
 def is_toml_file(path: str) -> bool:

@@ -442,15 +442,20 @@ def test_a_directory_with_two_meanings_is_refused(tmp_path: Path, name: str) -> 
         ("users.acl", "aclfile"),
         ("link", "aclfile"),
         ("key.pem", "tls-key-file"),
+        ("../node.pem", "cluster-tls-key-file"),
         ("CURRENT", "a file of the database"),
+        ("cluster/node", "a file of the database"),
+        ("cluster/journal_0000000001.log", "a file of the database"),
         ("worker-1/segment_0000000001.wal", "a file of the database"),
     ],
 )
 def test_a_file_that_the_server_needs_is_not_overwritten(
-    tmp_path: Path, name: str, path: str, user: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, path: str, user: str
 ) -> None:
+    monkeypatch.chdir(tmp_path)
     conf, directory = tmp_path / "redis.conf", tmp_path / "data"
-    conf.write_text(f"dir {directory}\naclfile users.acl\ntls-key-file key.pem\n")
+    keys = "tls-key-file key.pem\ncluster-tls-key-file node.pem\n"
+    conf.write_text(f"dir {directory}\naclfile users.acl\n{keys}")
     directory.mkdir()
     (directory / "users.acl").touch()
     (directory / "link").symlink_to("users.acl")
