@@ -261,7 +261,7 @@ async def run(
                 await _serve(engine, io, settings, table, supervisor, assignment)
             finally:
                 io.close()
-            await deleted_files.require_none()
+            await deleted_files.require_none_missing()
             storage_nursery.cancel_scope.cancel()
     if engine.synced_offset < engine.appended_offset:
         logger.critical("Stopped without syncing the log: the last writes may be lost")

@@ -7,7 +7,7 @@ Writes to a deleted file succeed, so without this check only the next start woul
     the manifest, CURRENT is not replaced, because the operator may have emptied the directory on
                           purpose. Writes are refused until the file is back
 
-Each system call of a thread must wait for the reactor. So a round looks at one table only.
+After each system call, the thread waits for the GIL. So each round checks only one table.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ class DeletedFiles:
         store: Store,
         tables: TableSet,
         run_blocking: BlockingRunner,
-        flush_seals: Callable[[], Awaitable[None]],
+        flush_abandoned: Callable[[], Awaitable[None]],
     ) -> None:
         assert isinstance(store.files, OsFileSystem)
         self._files = store.files
         self._store = store
         self._tables = tables
         self._run_blocking = run_blocking
-        self._flush_seals = flush_seals
+        self._flush_abandoned = flush_abandoned
         self._unchecked_tables: list[int] = []
         self._reported: set[str] = set()
 
@@ -63,7 +63,7 @@ class DeletedFiles:
             with suppress(OSError):  # the users of the files report other errors
                 await self._check([unchecked.pop()] if unchecked else [])
 
-    async def require_none(self) -> None:
+    async def require_none_missing(self) -> None:
         """Checks all files. Raises OSError if the next start would miss any of them."""
         await self._check(())
         if missing := await self._check(self._table_numbers()):
@@ -94,7 +94,7 @@ class DeletedFiles:
             self._report(segments, "The data is written again from memory")
             self._store.abandon_segments(segments)
             with suppress(WriteRefusedError):  # the next check tries again
-                await self._flush_seals()
+                await self._flush_abandoned()
         return tables | segments
 
     def _report(self, names: set[str], consequence: str) -> None:

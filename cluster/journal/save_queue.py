@@ -45,7 +45,7 @@ class _Save:
 class SaveQueue:
     def __init__(self) -> None:
         self.queued_bytes = 0
-        #: The last write has failed.
+        #: The last write has failed, or the journal file has lost its records.
         self.is_failing = False
         self._saves: deque[_Save] = deque()
         self._rewritten_bytes = 0
@@ -66,7 +66,7 @@ class SaveQueue:
             action(now)
 
     def needs_rewrite(self, bytes_min: int) -> bool:
-        """Returns whether the journal has grown enough for a rewrite, or a write has failed.
+        """Returns whether the journal has grown enough for a rewrite, or `is_failing` is set.
 
         A retry without a rewrite must read the current file, which may be damaged.
         """

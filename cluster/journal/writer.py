@@ -72,10 +72,10 @@ class JournalWriter:
 
         Returns False if its records are gone, so that the caller must rewrite it from memory.
         """
-        return await self._run_blocking(self._replace_if_deleted)
+        return await self._run_blocking(self._check)
 
     def close(self) -> None:
-        self._replace_if_deleted()
+        self._check()
         self._journal.close()
 
     def statistics(self, waiting: int) -> JournalStatistics:
@@ -95,12 +95,14 @@ class JournalWriter:
             self._journal.append(write.records)
             self._journal.sync()
 
-    def _replace_if_deleted(self) -> bool:
-        """A job that cleans up log files may match the name of the journal."""
+    def _check(self) -> bool:
+        """Returns False if the records are gone. Jobs that clean up logs may match the name."""
         name = display_name(self._journal.name)
         try:
             if self._journal.replace_if_deleted():
-                logger.error("another program has deleted %s. It was written again", name)
+                logger.error(
+                    "another program has deleted or replaced %s. The data is written again", name
+                )
         except (OSError, StorageError) as failure:
             if name != self._unchecked_name:
                 self._unchecked_name = name

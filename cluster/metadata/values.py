@@ -379,7 +379,7 @@ class ClusterMap(Value, frozen=True):
         )
 
     def may_have_copies(self, node: NodeId) -> bool:
-        """A member keeps its copies for some time after it has lost the role `storage`."""
+        """Returns whether a member may have copies. It keeps them a while after a role change."""
         if self.members[node].is_storage or node in self.cancelled_moves:
             return True
         return bool(self.partitions_with(node))

@@ -45,7 +45,7 @@ def has_retired(directory: str, number: int) -> bool:
 
 
 def _exists(directory: str, name: str) -> bool:
-    """Raises OSError if that is unknown. A missing permission must not look like lost data."""
+    """Returns whether a file exists. A missing permission raises OSError: it is no data loss."""
     try:
         os.stat(os.path.join(directory, name))
     except (FileNotFoundError, NotADirectoryError):

@@ -133,7 +133,9 @@ def test_workers_survive_a_cleanup_of_logs(tmp_path: Path, number: signal.Signal
         delete(server.directory, "**/*.log")
         if number == signal.SIGKILL:
             wait_until(
-                lambda: server.log.read_text().count("It was written again") == 2, 60, "journals"
+                lambda: server.log.read_text().count("or replaced cluster/journal") == 2,
+                60,
+                "journals",
             )
         else:
             delete(server.directory, "**/*.wal")

@@ -26,7 +26,7 @@ from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, Value, plural, quoted, size
 from tools.ctl.progress import Pace
-from tools.ctl.transfer.server import TIMEOUT_S, Role, Server, explained
+from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, explained
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -186,9 +186,9 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
         damaged = [key for key in damaged if slot_of(key.name) in slots]
         if not options.skip_damaged:
             _refuse_damaged(len(damaged))
-    role = None if options.replace or options.slots else Role.FILLER
+    name = None if options.replace or options.slots else ClientName.FILLER
     with (
-        _target(options, manifest, role) as server,
+        _target(options, manifest, name) as server,
         explained("The restore is incomplete. Run it again with --replace"),
     ):
         yield from Restoring(server, options.directory, manifest, slots, damaged).run()
@@ -197,14 +197,14 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
 
 @contextmanager
 def _target(
-    options: argparse.Namespace, manifest: Manifest, role: Role | None = None
+    options: argparse.Namespace, manifest: Manifest, name: ClientName | None = None
 ) -> Iterator[Server]:
     # The server reads all elements of a key once more before it answers, in about 15 us each.
     checking_s = max([part.counts.records for part in manifest.parts]) / 10_000
     with connect(options, timeout_s=TIMEOUT_S + checking_s) as connection:
         server = Server(connection, Pace())
         server.require_primary()
-        server.require_no_rival(role)
+        server.require_no_rival(name)
         check_fit(manifest, server)
         if options.slots and not options.replace:
             if (key := server.find_key(options.slots)) is not None:

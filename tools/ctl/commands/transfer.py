@@ -19,7 +19,7 @@ from tools.ctl.output import Failure, Line, plural
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
-from tools.ctl.transfer.server import TIMEOUT_S, Role, Server, Ticker, explained
+from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, Ticker, explained
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import (
     PASSWORD_VARIABLE,
@@ -102,7 +102,7 @@ def run_import(options: argparse.Namespace) -> Iterator[Line]:
 def _import_file(
     options: argparse.Namespace, file: BinaryIO, source: Source | None = None
 ) -> Iterator[Line]:
-    with _target(options, source, None if options.replace else Role.FILLER) as server:
+    with _target(options, source, None if options.replace else ClientName.FILLER) as server:
         work, before = Import(server, file), server.evicted_keys()
         with explained("Nothing was imported"):
             yield from work.check()
@@ -132,7 +132,7 @@ def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
 
 def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> Iterator[Line]:
     with (
-        _target(options, source, Role.FOLLOWER) as server,
+        _target(options, source, ClientName.FOLLOWER) as server,
         tempfile.TemporaryFile() as file,
         Backlog(source, file, options.backlog_max << 20, "--backlog-max") as backlog,
     ):
@@ -207,7 +207,7 @@ def _server(options: argparse.Namespace) -> Iterator[Server]:
 
 @contextmanager
 def _target(
-    options: argparse.Namespace, source: Source | None = None, role: Role | None = None
+    options: argparse.Namespace, source: Source | None = None, name: ClientName | None = None
 ) -> Iterator[Server]:
     """Connects to a server that suits the import. A source must have sent its snapshot."""
     with _server(options) as server:
@@ -217,7 +217,7 @@ def _target(
                 f"the source is {server.connection.address} itself, or one of its replicas."
                 " Name the server that gets the keys with --server. Nothing was imported"
             )
-        server.require_no_rival(role)
+        server.require_no_rival(name)
         if not options.replace and server.used_databases():
             hint = "--follow needs an empty one" if options.follow else "--replace allows that"
             raise Failure(f"the server already has keys; {hint}. Nothing was imported")

@@ -39,7 +39,7 @@ _COMMAND_BYTES: Final = 64 << 10
 _FAILURES: Final = Failure, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError
 
 
-class Role(enum.Enum):
+class ClientName(enum.Enum):
     """The client name of a tool that needs the server for itself."""
 
     FOLLOWER = b"meridian-ctl-follow"
@@ -127,27 +127,27 @@ class Server:
         if "master_link_status" in self.info("replication"):
             raise Failure(f"{self.connection.address} is a replica; use its primary")
 
-    def require_no_rival(self, role: Role | None = None) -> None:
+    def require_no_rival(self, name: ClientName | None = None) -> None:
         """Raises Failure while `import --follow` runs, whose copy any other write would spoil.
 
         In a cluster, it sees only the connections of this node, or of all workers of its machine.
         If the server refuses CLIENT, it prints a remark instead.
 
         Args:
-            role: marks this connection first, and makes every other marked one a rival. Of two
+            name: marks this connection first, and makes every other marked one a rival. Of two
                 tools that start together, at least one then sees the other.
         """
         try:
-            if role is not None:
-                self.call("CLIENT", "SETNAME", role.value)
+            if name is not None:
+                self.call("CLIENT", "SETNAME", name.value)
             own_id = b"id=%d" % as_integer(self.call("CLIENT", "ID"))
             clients = as_bytes(self.call("CLIENT", "LIST")).splitlines()
         except ErrorReply as error:
             print_remark(f"going on without checking for another import or restore: {error}")
             return
-        rivals = {Role.FOLLOWER: "an import with --follow"}
-        if role is not None:
-            rivals[Role.FILLER] = "another import or restore"
+        rivals = {ClientName.FOLLOWER: "an import with --follow"}
+        if name is not None:
+            rivals[ClientName.FILLER] = "another import or restore"
         for fields in map(bytes.split, clients):
             for rival, subject in rivals.items():
                 if b"name=" + rival.value in fields and own_id not in fields:
