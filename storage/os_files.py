@@ -19,7 +19,7 @@ import mmap
 import os
 import sys
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from glob import glob
 from importlib import import_module
@@ -30,7 +30,7 @@ from storage.errors import DirectoryLockedError
 from storage.filenames import FileKind, parse_name
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from storage.files import Mapped
 
@@ -349,8 +349,7 @@ class OsFileSystem:
                 try:
                     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except BlockingIOError as error:
-                    owner = os.pread(file, 32, 0).decode("ascii", "replace").strip()
-                    raise DirectoryLockedError(self.directory, owner) from error
+                    raise DirectoryLockedError(self.directory, _owner(descriptor)) from error
                 except OSError as error:
                     if descriptor == file:  # not all file systems can lock a directory
                         raise OSError(error.errno, error.strerror, self._path(name)) from error
@@ -361,3 +360,35 @@ class OsFileSystem:
         self._lock = OsDirectoryLock(self.directory, file, directory)
         self.directory_id = self._lock.directory_id
         return self._lock
+
+    @contextmanager
+    def shared_lock(self, name: str) -> Iterator[None]:
+        """Makes `lock` fail, without creating or changing a file. Works on a read-only copy.
+
+        Raises:
+            DirectoryLockedError: another process has called `lock`.
+            OSError: the directory or an existing lock file cannot be opened.
+        """
+        with ExitStack() as held:
+            descriptors = [os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
+            held.callback(os.close, descriptors[0])
+            with suppress(FileNotFoundError):
+                descriptors.insert(0, held.enter_context(open(self._path(name), "rb")).fileno())
+            for descriptor in descriptors:
+                try:
+                    fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError as error:
+                    raise DirectoryLockedError(self.directory, _owner(descriptor)) from error
+                except OSError:
+                    continue  # no server runs on a file system without locks
+            yield
+
+
+def _owner(locked: int) -> str:
+    """Returns the process id in a lock file that has an exclusive lock; otherwise nothing."""
+    try:
+        fcntl.flock(locked, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        with suppress(OSError):  # a directory
+            return os.pread(locked, 32, 0).decode("ascii", "replace").strip()
+    return ""  # the id is from an earlier process

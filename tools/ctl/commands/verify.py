@@ -61,14 +61,11 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
     kinds = {parsed[0] for name in files.names() if (parsed := parse_name(name)) is not None}
     if not kinds & {FileKind.CURRENT, FileKind.SEGMENT, FileKind.TABLE}:
         raise Failure(f"{options.directory} is not a data directory of Meridian")
-    lock = files.lock(LOCK)
-    try:
-        damaged = 0
+    damaged = 0
+    with files.shared_lock(LOCK):
         for line in chain(check(files), check_cluster(options.directory)):
             damaged += line.data["ok"] is False
             yield line
-    finally:
-        lock.release()
     if damaged:
         raise Failure(f"{options.directory}: {plural(damaged, 'damaged file')}")
     yield Line("everything is intact", {"intact": True})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import fcntl
 import os
 import shutil
 from collections.abc import Callable, Iterator
@@ -17,7 +16,7 @@ from meridian_resp.keyspace.system_records import COUNTS_KEY, KEYSPACES_KEY
 from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
-from storage.errors import CorruptionError, DirectoryLockedError, LogGapError, StorageError
+from storage.errors import CorruptionError, LogGapError, StorageError
 from storage.filenames import CURRENT, LOCK, UNFINISHED, FileKind
 from storage.group_logs import has_entries
 from storage.os_files import OsFileSystem, sync_directory
@@ -189,13 +188,7 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
         raise Failure(f"{base.directory} is from a cluster node, not from a single server")
     if not base.exists(CURRENT):
         raise Failure(f"{base.directory} is neither a data directory nor a backup")
-    if base.exists(LOCK):  # `base.lock` would write to it, and a snapshot may be read-only
-        descriptor = os.open(os.path.join(base.directory, LOCK), os.O_RDONLY)
-        stack.callback(os.close, descriptor)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise DirectoryLockedError(base.directory) from None
+    stack.enter_context(base.shared_lock(LOCK))
     for line in check(base):
         if not line.data["ok"]:
             raise Failure(f"{base.directory}: {line.data['damage']}")

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
+from argparse import Namespace
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from cluster.journal.state_directory import cluster_files, open_state
+from storage.errors import DirectoryLockedError
 from storage.filenames import CURRENT, LOCK
 from storage.os_files import OsFileSystem
 from storage.wal.format import HEADER_BYTES
@@ -20,10 +23,11 @@ from tests.tools.ctl.directories import (
     make_directory,
 )
 from tools.ctl.__main__ import main
+from tools.ctl.commands.verify import run
 
 
 def test_sound_directory_is_intact(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Every file is named, and nothing in the directory changes but the lock."""
+    """Every file is named, and nothing changes. A new lock file could have the wrong owner."""
     make_directory(tmp_path)
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     assert main(["verify", str(tmp_path)]) == 0
@@ -32,8 +36,22 @@ def test_sound_directory_is_intact(tmp_path: Path, capsys: pytest.CaptureFixture
     assert f"ok       {FIRST_SEGMENT}: 2 batches" in text
     assert f"ok       {LAST_SEGMENT}: 2 batches" in text
     assert text.endswith("everything is intact\n")
-    after = {path.name: path.read_bytes() for path in tmp_path.iterdir() if path.name != LOCK}
+    after = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
     assert before == after
+
+
+@pytest.mark.parametrize("has_lock_file", [False, True])
+def test_no_server_starts_during_the_check(tmp_path: Path, has_lock_file: bool) -> None:
+    """The error does not name the process that used the directory earlier."""
+    make_directory(tmp_path)
+    if has_lock_file:
+        (tmp_path / LOCK).write_text("1234\n")
+    lines = run(Namespace(directory=str(tmp_path)))
+    next(lines)
+    with pytest.raises(DirectoryLockedError, match=r"in use by another process$"):
+        OsFileSystem(str(tmp_path)).lock(LOCK)
+    assert list(lines)[-1].data == {"intact": True}
+    OsFileSystem(str(tmp_path)).lock(LOCK).release()
 
 
 @pytest.mark.parametrize("share", [0.0, 0.2, 0.4, 0.6, 0.8, 0.999])
@@ -129,9 +147,12 @@ def test_directory_in_use_is_refused(tmp_path: Path, capsys: pytest.CaptureFixtu
     lock = OsFileSystem(str(tmp_path)).lock(LOCK)
     try:
         assert main(["verify", str(tmp_path)]) == 1
+        assert f"by another process (process {os.getpid()})" in capsys.readouterr().err
+        (tmp_path / LOCK).unlink()
+        assert main(["verify", str(tmp_path)]) == 1
+        assert "is in use by another process" in capsys.readouterr().err
     finally:
         lock.release()
-    assert "is in use by another process" in capsys.readouterr().err
 
 
 def test_other_directories_are_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
