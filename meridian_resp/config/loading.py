@@ -38,15 +38,14 @@ from meridian_resp.config.sources import (
     Assignment,
     Origin,
     Provenance,
+    Sources,
     UnbalancedQuotesError,
     decode,
     parse_redis_conf,
     parse_toml,
     quote,
-    read_redis_conf,
     read_text,
     split_words,
-    with_includes,
 )
 from meridian_resp.config.user_files import UsersType, read_acl_file
 from meridian_resp.config.workers import broken_with_workers
@@ -87,7 +86,8 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
         set_defaults(settings, from_redis_conf=True)
     if line.file:
         settings.config_file = Path(line.file).absolute()
-    applied = apply(_read_sources(line), settings)
+    sources = _read_sources(line)
+    applied = apply(sources.assignments, settings)
     problems = applied.problems
     if is_toml:
         problems += [unknown_key(given) for given in applied.unknown]
@@ -95,7 +95,7 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
     settings.cluster_enabled |= bool(settings.workers)
     problems = problems or _load_acl_file(settings) or broken_relations(settings)
     problems += _paths_not_in_utf8(settings) + _ambiguous_directories(settings)
-    problems += _overwritten_files(settings)
+    problems += _overwritten_files(settings, sources.included)
     if problems:
         raise StartError(tuple(problems))
     settings.start_warnings = _warnings(line.file, applied)
@@ -147,9 +147,10 @@ def _ambiguous_directories(settings: Settings) -> list[str]:
     return problems
 
 
-def _overwritten_files(settings: Settings) -> list[str]:
+def _overwritten_files(settings: Settings, included: Sequence[Path]) -> list[str]:
     """The server writes to `pidfile` and `logfile` without looking at what they contain."""
     needed = {"the configuration file": str(settings.config_file or "")}
+    needed |= {f"the included file {quote(str(path))}": str(path) for path in included}
     for parameter in PARAMETERS:
         if re.fullmatch("aclfile|tls-.*-file", parameter.name):
             needed[parameter.name] = settings.located(str(settings.value(parameter)))
@@ -187,16 +188,17 @@ def set_defaults(target: Parameters, *, from_redis_conf: bool) -> None:
         setattr(target, parameter.attribute, default)
 
 
-def _read_sources(line: CommandLine) -> list[Assignment]:
-    assignments: list[Assignment] = []
+def _read_sources(line: CommandLine) -> Sources:
+    sources = Sources()
     if is_toml_file(line.file):
-        assignments += parse_toml(read_text(Path(line.file)), line.file)
+        sources.assignments += parse_toml(read_text(Path(line.file)), line.file)
     elif line.file:
-        assignments += read_redis_conf(Path(line.file))
+        sources.add_redis_conf(Path(line.file))
     if line.reads_standard_input:
         text = decode(sys.stdin.buffer.read(), "standard input")
-        assignments = with_includes(parse_redis_conf(text, "standard input"), assignments)
-    return with_includes(line.assignments, assignments)
+        sources.add(parse_redis_conf(text, "standard input"))
+    sources.add(line.assignments)
+    return sources
 
 
 @attrs.frozen

@@ -33,11 +33,11 @@ from meridian_resp.config.parameters import PARAMETERS, Parameters, find
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.sources import (
     Origin,
+    Sources,
     parse_redis_conf,
     parse_toml,
     quote,
     read_text,
-    with_includes,
     words_of_line,
 )
 from meridian_resp.config.user_files import DUPLICATE, NO_USERS, read_acl_file
@@ -142,7 +142,9 @@ def _restart(text: str, path: Path) -> tuple[Parameters, list[str]]:
     is_toml = is_toml_file(str(path))
     set_defaults(restarted, from_redis_conf=not is_toml)
     parse = parse_toml if is_toml else parse_redis_conf
-    applied = apply(with_includes(parse(text, str(path))), restarted)
+    sources = Sources()
+    sources.add(parse(text, str(path)))
+    applied = apply(sources.assignments, restarted)
     return restarted, applied.problems + [unknown_key(key) for key in applied.unknown if is_toml]
 
 

@@ -76,43 +76,37 @@ class UnbalancedQuotesError(ValueError):
     """A quote is not closed, or is followed by a character without a space."""
 
 
-def read_redis_conf(path: Path) -> list[Assignment]:
-    """Reads a file and the files that it includes.
+@attrs.define
+class Sources:
+    """The assignments read so far, in their order, and the files that they have included."""
 
-    Raises:
-        StartError: a file cannot be read, is damaged, or includes itself.
-    """
-    return with_includes(parse_redis_conf(read_text(path), str(path)))
+    assignments: list[Assignment] = attrs.Factory(list)
+    included: list[Path] = attrs.Factory(list)
 
+    def add_redis_conf(self, path: Path, depth: int = 0) -> None:
+        """Reads a file and the files that it includes. Raises like `add`."""
+        self.add(parse_redis_conf(read_text(path), str(path)), depth)
 
-def with_includes(
-    assignments: Iterable[Assignment], earlier: Iterable[Assignment] = ()
-) -> list[Assignment]:
-    """Returns `earlier` and the assignments, with each `include` replaced by those of its files.
+    def add(self, assignments: Iterable[Assignment], depth: int = 0) -> None:
+        """Appends assignments, with each `include` replaced by those of its files.
 
-    Raises:
-        StartError: as `read_redis_conf`.
-    """
-    result = list(earlier)
-    _add_with_includes(assignments, result, depth=0)
-    return result
-
-
-def _add_with_includes(
-    assignments: Iterable[Assignment], result: list[Assignment], depth: int
-) -> None:
-    for assignment in assignments:
-        if assignment.name.lower() != "include":
-            result.append(assignment)
-            continue
-        place = assignment.provenance.place
-        if len(assignment.arguments) != 1:
-            raise StartError((f"{place}: include must be followed by one path",))
-        if depth == _INCLUDE_DEPTH_MAX:
-            raise StartError((f"{place}: more than {depth} files include each other",))
-        directories = [word for it in result if it.name.lower() == "dir" for word in it.arguments]
-        for path in _included_files(assignment.arguments[0], directories[-1:], place):
-            _add_with_includes(parse_redis_conf(read_text(path), str(path)), result, depth + 1)
+        Raises:
+            StartError: a file cannot be read, is damaged, or includes itself.
+        """
+        for assignment in assignments:
+            if assignment.name.lower() != "include":
+                self.assignments.append(assignment)
+                continue
+            place = assignment.provenance.place
+            if len(assignment.arguments) != 1:
+                raise StartError((f"{place}: include must be followed by one path",))
+            if depth == _INCLUDE_DEPTH_MAX:
+                raise StartError((f"{place}: more than {depth} files include each other",))
+            earlier = (it for it in self.assignments if it.name.lower() == "dir")
+            directories = [word for it in earlier for word in it.arguments]
+            for path in _included_files(assignment.arguments[0], directories[-1:], place):
+                self.included.append(path)
+                self.add_redis_conf(path, depth + 1)
 
 
 def _included_files(pattern: str, directories: list[str], place: str) -> list[Path]:

@@ -439,6 +439,7 @@ def test_a_directory_with_two_meanings_is_refused(tmp_path: Path, name: str) -> 
     ("path", "user"),
     [
         ("../redis.conf", "the configuration file"),
+        ("../secrets.conf", "the included file"),
         ("users.acl", "aclfile"),
         ("link", "aclfile"),
         ("key.pem", "tls-key-file"),
@@ -455,7 +456,8 @@ def test_a_file_that_the_server_needs_is_not_overwritten(
     monkeypatch.chdir(tmp_path)
     conf, directory = tmp_path / "redis.conf", tmp_path / "data"
     keys = "tls-key-file key.pem\ncluster-tls-key-file node.pem\n"
-    conf.write_text(f"dir {directory}\naclfile users.acl\n{keys}")
+    conf.write_text(f"dir {directory}\naclfile users.acl\n{keys}include secrets.conf\n")
+    (tmp_path / "secrets.conf").write_text("masterauth secret\n")
     directory.mkdir()
     (directory / "users.acl").touch()
     (directory / "link").symlink_to("users.acl")

@@ -33,7 +33,7 @@ from meridian_resp.config.rewrite import (
     toml_line,
 )
 from meridian_resp.config.settings import Settings
-from meridian_resp.config.sources import parse_redis_conf, parse_toml, split_words, with_includes
+from meridian_resp.config.sources import Sources, parse_redis_conf, parse_toml, split_words
 from meridian_resp.config.values import TomlValue
 
 REDIS_FILE = Path("redis.conf")
@@ -98,7 +98,9 @@ def read_back(text: str, file: Path) -> Settings:
     parameters = Settings()
     is_toml = file == TOML_FILE
     set_defaults(parameters, from_redis_conf=not is_toml)
-    apply(with_includes((parse_toml if is_toml else parse_redis_conf)(text, "x")), parameters)
+    sources = Sources()
+    sources.add((parse_toml if is_toml else parse_redis_conf)(text, "x"))
+    apply(sources.assignments, parameters)
     return parameters
 
 

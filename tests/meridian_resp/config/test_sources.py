@@ -10,12 +10,13 @@ from hypothesis import strategies as st
 
 from meridian_resp.config.errors import StartError
 from meridian_resp.config.sources import (
+    Assignment,
     Origin,
+    Sources,
     UnbalancedQuotesError,
     parse_redis_conf,
     parse_toml,
     quote,
-    read_redis_conf,
     split_words,
     words_of_value,
 )
@@ -90,6 +91,12 @@ def test_assignments_have_file_and_line() -> None:
         ("requirepass", ("a # b",), "redis.conf line 6"),
     ]
     assert {it.provenance.origin for it in found} == {Origin.FILE}
+
+
+def read_redis_conf(path: Path) -> list[Assignment]:
+    sources = Sources()
+    sources.add_redis_conf(path)
+    return sources.assignments
 
 
 def test_included_files_are_read_where_they_stand(tmp_path: Path) -> None:
