@@ -75,7 +75,7 @@ from cluster.transport.network import SocketListener, listen, listen_failure
 from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Poller
 from cluster.transport.statistics import DUPLICATE, OWN_ID, LinkView
-from cluster.transport.tls import TlsContexts, load_tls
+from cluster.transport.tls import TlsContexts, date_problem, load_tls
 from cluster.versions import PROTOCOL_MIN
 from storage.blocking import run_in_thread
 from storage.files import FileSystem
@@ -140,6 +140,9 @@ async def open_node(
         tls = None
         if pem := options.tls:
             tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
+            if problem := date_problem(tls.server, pem.certificate):
+                text = "cluster-tls-cert-file %s %s, so other nodes will refuse this one"
+                logger.warning(text, pem.certificate, problem)
         if files is None:
             files = await run_in_thread(cluster_files, options.data_directory)
         opened = await run_in_thread(

@@ -8,12 +8,15 @@ sets `failure` and raises nothing.
 from __future__ import annotations
 
 import contextlib
+import re
 import ssl
+from pathlib import Path
 from typing import Final
 
 from attrs import frozen
 
 _READ_BYTES: Final = 1 << 16
+_CERTIFICATE: Final = re.compile(b"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.S)
 
 
 @frozen
@@ -55,6 +58,24 @@ def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
             raise OSError(f"{authority} holds no certificates in PEM: {failure}") from None
         contexts.append(context)
     return TlsContexts(*contexts)
+
+
+def date_problem(server: ssl.SSLContext, certificate: str) -> str:
+    """Returns "has expired", "is not yet valid" or nothing, for a server's certificate file.
+
+    Python cannot read the dates of a certificate, so a client that trusts it starts a handshake.
+    The rest of the chain is not checked, because clients may have newer copies of it.
+    """
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    with contextlib.suppress(OSError, ValueError):  # without trust, the dates are not checked
+        if first := _CERTIFICATE.search(Path(certificate).read_bytes()):
+            client.load_verify_locations(cadata=first[0].decode())
+    asking, answering = TlsSession(client), TlsSession(server)
+    answering.receive(asking.take())
+    asking.receive(answering.take())
+    return next((it for it in ("has expired", "is not yet valid") if it in asking.failure), "")
 
 
 class TlsSession:

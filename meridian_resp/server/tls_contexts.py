@@ -7,6 +7,7 @@ import os
 import ssl
 from typing import Final
 
+from cluster.transport.tls import date_problem
 from meridian_resp.config.choices import ClientCertificates
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
@@ -40,7 +41,10 @@ class TlsContextSource:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._context = load_context(settings) if settings.tls_port else None
+        self._context: ssl.SSLContext | None = None
+        self._has_valid_dates = False
+        if settings.tls_port:
+            self._load()
         for name in _OPTIONS:
             # As in Redis, setting the same path reads a renewed file.
             settings.on_set(name, self._reload)
@@ -54,12 +58,23 @@ class TlsContextSource:
             if self._settings.tls_replication:
                 load_replica_context(self._settings)  # or only the next connection would fail
             if self._settings.tls_port:
-                self._context = load_context(self._settings)
+                self._load()
         except OSError as failure:
             logger.warning("The TLS configuration is not changed: %s", failure)
             raise ValueRefusedError(
                 "Unable to update TLS configuration. Check server logs."
             ) from None
+
+    def _load(self) -> None:
+        """Wrong dates are only a warning, as some clients ignore them, unless they are new."""
+        context = load_context(self._settings)
+        path = self._settings.located(self._settings.tls_cert_file)
+        if problem := date_problem(context, path):
+            text = f"tls-cert-file {path} {problem}"
+            if self._has_valid_dates:
+                raise OSError(text)
+            logger.warning("%s, so clients that check it cannot connect", text)
+        self._context, self._has_valid_dates = context, not problem
 
 
 def load_context(settings: Settings) -> ssl.SSLContext:

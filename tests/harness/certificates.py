@@ -51,7 +51,7 @@ class Authority:
         return load_tls(certificate=files.certificate, key=files.key, authority=files.authority)
 
     def sign(
-        self, name: str, *, trusts: Authority | None = None, password: str = ""
+        self, name: str, *, trusts: Authority | None = None, password: str = "", days: int = 2
     ) -> Credentials:
         """Writes a new key and a certificate for 127.0.0.1, replacing those of this name."""
         key, request, certificate = (
@@ -65,7 +65,7 @@ class Authority:
         extensions = self._directory / "extensions"
         extensions.write_text("subjectAltName=IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n")
         _openssl(
-            "x509", "-req", "-days", "2", "-CA", self.certificate, "-CAkey", self._key,
+            "x509", "-req", "-days", str(days), "-CA", self.certificate, "-CAkey", self._key,
             "-CAcreateserial", "-extfile", extensions, "-in", request, "-out", certificate,
         )  # fmt: skip
         trusted = (self if trusts is None else trusts).certificate

@@ -248,6 +248,29 @@ def test_a_refused_config_set_admits_no_stranger(
         assert is_served(number, ours.client_context())
 
 
+def test_an_expired_certificate_does_not_replace_a_valid_one(
+    tmp_path: Path, authority: Authority, ours: Credentials
+) -> None:
+    expired, number = authority.sign("expired", days=-1), free_port()
+    with open(expired.certificate, "a") as chain:
+        chain.write(authority.certificate.read_text())
+    change = "CONFIG SET tls-cert-file {0.certificate} tls-key-file {0.key}".format
+    options = ("--tls-port", str(number), *options_of(expired))
+    with running(tmp_path, *options) as server, server.connect() as plain:
+        assert "expired.pem has expired, so clients" in "".join(server.log)
+        assert plain.ask(change(expired)) == b"+OK"
+        assert plain.ask(change(ours)) == b"+OK"
+        assert plain.ask(change(expired)).endswith(NOT_UPDATED)
+        assert is_served(number, ours.client_context())
+
+
+def test_a_node_warns_of_its_expired_certificate(tmp_path: Path, authority: Authority) -> None:
+    options = options_of(authority.sign("expired", days=-1))
+    for_nodes = [word.replace("--tls-", "--cluster-tls-") for word in options]
+    with running(tmp_path, "--cluster-enabled", "yes", *for_nodes) as server:
+        assert "expired.pem has expired, so other nodes" in "".join(server.log)
+
+
 def test_a_directory_of_authorities(tmp_path: Path, ours: Credentials) -> None:
     trusted, number = tmp_path / "trusted", free_port()
     trusted.mkdir()
