@@ -11,10 +11,12 @@ when that process is dead. A job is tried once: the caller decides whether to re
 
 from __future__ import annotations
 
+import logging
 import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib.util import find_spec
 
 import trio
@@ -32,9 +34,12 @@ from storage.compaction.job import Job, JobResult, decode_result, encode_job
 from storage.compaction.shares import Shares
 from storage.errors import ClosedError, CorruptionError, StorageError, WorkerError
 
+logger = logging.getLogger(__name__)
+
 #: Read at import, so it describes the code that this process runs.
 GREETING = read_greeting()
 START_TIMEOUT_S = 30.0
+STOP_CHECK_S = 10.0
 JOBS_WAITING_MAX = 64
 _WORKER_PACKAGES = (
     "storage",
@@ -257,6 +262,7 @@ class _Worker:
         self._process = process
         self._stdin = process.stdin
         self._stdout = process.stdout
+        self._is_stop_reported = False
         self.pid = process.pid
         self.is_usable = False
 
@@ -278,7 +284,7 @@ class _Worker:
         """Sends a job and returns its result. Raises the errors of `WorkerPool.execute`."""
         name = type(job).__name__
         # An exception before the end of the answer leaves the pipes in an unknown state.
-        self.is_usable = False
+        self.is_usable = self._is_stop_reported = False
         try:
             await self._stdin.send_all(encode_message(Kind.JOB, encode_job(job)))
         except trio.BrokenResourceError:
@@ -304,13 +310,28 @@ class _Worker:
     async def _read(self, length: int, job: str) -> bytes:
         parts = []
         while length:
-            part = await self._stdout.receive_some(length)
+            part = await self._receive(length)
             if not part:
                 status = await self._process.wait()
                 raise WorkerError(job, f"the worker ended with status {status}")
             parts.append(bytes(part))
             length -= len(part)
         return b"".join(parts)
+
+    async def _receive(self, length: int) -> bytes | bytearray:
+        """Reports a stopped process, but keeps it: a debugger or a CPU limiter may continue it."""
+        while not self._is_stop_reported:
+            with trio.move_on_after(STOP_CHECK_S):
+                return await self._stdout.receive_some(length)
+            with suppress(ChildProcessError):  # it has just ended
+                if os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOHANG):
+                    self._is_stop_reported = True
+                    logger.warning(
+                        "the worker process %d was stopped by a signal. Writes will be refused "
+                        "while flushes wait for it. Send it SIGCONT, or SIGKILL to replace it",
+                        self.pid,
+                    )
+        return await self._stdout.receive_some(length)
 
 
 def worker_command(shares: int | None = None) -> list[str]:

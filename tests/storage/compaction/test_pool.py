@@ -138,6 +138,25 @@ async def test_killed_worker_is_replaced(pool, tmp_path):
     assert pool.statistics().processes_started == 2
 
 
+async def test_stopped_worker_is_reported(pool, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("storage.compaction.pool.STOP_CHECK_S", 0.001)
+    await pool.execute(flush_job(tmp_path))
+    assert not caplog.text
+    (victim,) = pool.pids
+    os.kill(victim, signal.SIGSTOP)
+
+    async def resume():
+        with trio.fail_after(30):
+            while f"process {victim} was stopped" not in caplog.text:
+                await poll_pause()
+        os.kill(victim, signal.SIGCONT)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(resume)
+        assert (await pool.execute(flush_job(tmp_path, 3))).tables[0].entries == 3
+    assert pool.pids == {victim}
+
+
 async def test_worker_that_died_idle_is_replaced_unnoticed(pool, tmp_path):
     await pool.execute(flush_job(tmp_path))
     (victim,) = pool.pids
