@@ -168,11 +168,14 @@ class PrimaryLink:
             self._numbered.drop_position()
         except StorageError as failure:
             raise CommandError(append_failed(failure)) from None
-        if position is None or position.has_own_writes or self._context.keyspace.has_changes:
+        has_changes = self._context.keyspace.has_changes
+        if not has_changes:
+            # The stream must delete them. If the clock was set back, a write must keep them.
+            self._replaying.forget_hidden_fields()
+        if position is None or position.has_own_writes or has_changes:
             # Sentinel compares offsets, so they must not go back after a promotion.
             self._history.clear(max(self._history.end, status.offset))
         else:
-            self._replaying.forget_hidden_fields()  # the stream must delete them
             self._replicas.take_over(position)
         logger.warning("This server is no longer a replica, and accepts writes")
         received = status.received_offset if link.state is LinkState.CONNECTED else link.received

@@ -263,6 +263,17 @@ async def test_after_a_promotion_the_stream_deletes_the_fields_that_were_hidden(
     assert request("HDEL", "h", "f") in b"".join(history.after(history.start))
 
 
+async def test_a_promoted_replica_keeps_the_fields_that_a_wrong_clock_had_hidden() -> None:
+    replica = await with_old_data()
+    at_ms = replica.server.node.keyspace.state.now_ms + 60_000
+    await replica.apply("HSET h f 1 g 2", f"HPEXPIREAT h {at_ms} FIELDS 1 f")
+    replica.ask("CONFIG SET replica-read-only no", "SET own 1")
+    replica.server.pass_s(3600)
+    assert replica.ask("HEXISTS h f") == b":0\r\n"
+    replica.server.pass_s(-3600)
+    assert replica.ask("REPLICAOF NO ONE", "HSET h other 3", "HEXISTS h f").endswith(b":1\r\n")
+
+
 @pytest.mark.parametrize(
     ("command", "is_certain"),
     [
