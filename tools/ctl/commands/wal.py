@@ -42,6 +42,9 @@ from tools.ctl.transfer.server import explained
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
+#: Versions are a few seconds ahead after each start, and the clocks of machines differ.
+_AHEAD_MAX = timedelta(minutes=5)
+
 
 def add(commands: Commands) -> None:
     verbs = add_group(commands, "wal", "segments of the write-ahead log")
@@ -86,7 +89,18 @@ def _point(text: str) -> Callable[[LoggedBatch], bool]:
             f"{text!r} is neither an offset nor a time with a zone, such as 2026-01-31T12:00:00Z"
         ) from None
     time_ms = since // timedelta(milliseconds=1)
-    return lambda batch: batch.time_ms >= time_ms
+    plausible_ms = (datetime.now(UTC) + _AHEAD_MAX).timestamp() * 1000
+
+    def is_too_late(batch: LoggedBatch) -> bool:
+        if batch.time_ms >= time_ms and batch.time_ms > plausible_ms:
+            raise Failure(
+                f"the write at offset {batch.end_offset} is dated {time_text(batch.time_ms)}, "
+                "which is in the future. After a wrong clock, times do not show which writes were "
+                "made before that point. Pass an offset; `meridian-ctl wal history` shows some"
+            )
+        return batch.time_ms >= time_ms
+
+    return is_too_late
 
 
 def run_history(options: argparse.Namespace) -> Iterator[Line]:

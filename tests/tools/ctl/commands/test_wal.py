@@ -128,7 +128,9 @@ def test_log_entries_are_shown_and_verified(
     assert "segment_0000000001.wal: 3 batches" in capsys.readouterr().out
 
 
-def add_segments(directory: Path, count: int, key: bytes = KEYSPACES_KEY) -> None:
+def add_segments(
+    directory: Path, count: int, key: bytes = KEYSPACES_KEY, version: int = VERSION
+) -> None:
     """Writes one batch to each segment, and flushes none of them."""
     engine = Engine(StorageOptions(str(directory), workers=0, segment_bytes_override=4096))
 
@@ -140,7 +142,7 @@ def add_segments(directory: Path, count: int, key: bytes = KEYSPACES_KEY) -> Non
                     store.note_spare(store.log.reserve(store.log.spare_name()))
                 store.seal_nowait()
                 batch = WriteBatch()
-                batch.put(key, encode_string(VERSION, b""))
+                batch.put(key, encode_string(version, b""))
                 store.commit(batch)
 
     trio.run(write)
@@ -178,6 +180,20 @@ def test_restore_does_not_cross_an_accepted_loss(
     offset = capsys.readouterr().err.partition("--before ")[2].partition(",")[0]
     assert main([*restore, str(tmp_path / "before"), "--before", offset]) == 0
     assert main([*restore, str(tmp_path / "after"), "--copy", str(copy)]) == 0
+
+
+def test_restore_does_not_stop_at_a_write_from_a_wrong_clock(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """That write and any number of later ones may have been made before the given time."""
+    data, key = tmp_path / "data", metadata_key(0, b"a")
+    add_segments(data, 1, key)
+    add_segments(data, 1, key, version=2 * VERSION)  # in 2078
+    restore = ["wal", "restore", str(tmp_path / "new"), "--log", str(data), "--before"]
+    assert main([*restore, "2025-01-01T00:00:00Z"]) == 1
+    offset, _, problem = capsys.readouterr().err.partition("at offset ")[2].partition(" ")
+    assert "in the future" in problem
+    assert main([*restore, offset]) == 0
 
 
 def test_restore_names_a_log_directory_without_segments(
