@@ -17,6 +17,7 @@ import logging
 import re
 import time
 import zlib
+from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
 from storage.filenames import FileKind, parse_name, temporary_name
@@ -25,7 +26,7 @@ from storage.wakeup import Wakeup
 from storage.wal.log_state import log_state
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from storage.blocking import BlockingRunner
     from storage.files import FileSystem
@@ -36,13 +37,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SUFFIX: Final = ".wal.gz"
-#: The name of a copy. The group is the name of its segment, without the extension.
-ARCHIVED_NAME: Final = re.compile(r"(segment_\d{10,})_\d{8}T\d{6}Z" + re.escape(SUFFIX))
+#: The name of a copy. The groups are the name of its segment without the extension, and the time.
+ARCHIVED_NAME: Final = re.compile(r"(segment_\d{10,})_(\d{8}T\d{6}Z)" + re.escape(SUFFIX))
 GZIP_WINDOW_BITS: Final = 31  # zlib's number for "largest window, gzip header"
 RETRY_FIRST_S: Final = 1.0
 RETRY_MAX_S: Final = 60.0
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _DAY_S: Final = 86400
+#: The time between two copies counts as at most this part of the retention time.
+_PAUSE_SHARE_MAX: Final = 0.25
 _CHUNK_BYTES: Final = 1 << 20
 
 
@@ -180,12 +183,35 @@ class FlushedSegments:
         stamp = time.strftime(_TIME_FORMAT, time.gmtime(now_s))
         archive.rename(temporary, f"{name.removesuffix('.wal')}_{stamp}{SUFFIX}")
         archive.sync_dir()
-        self._expire(archive, now_s - self._options.wal_archive_days * _DAY_S)
+        for expired in _expired(archive.names(), now_s, self._options.wal_archive_days * _DAY_S):
+            archive.unlink(expired)
 
-    def _expire(self, archive: FileSystem, oldest_s: float) -> None:
-        """Removes copies that are older than this time (blocking)."""
-        stamp = time.strftime(_TIME_FORMAT, time.gmtime(oldest_s))
-        for name in archive.names():
-            written = name.removesuffix(SUFFIX).rpartition("_")[2]
-            if ARCHIVED_NAME.fullmatch(name) and written < stamp:
-                archive.unlink(name)
+
+def _expired(names: Iterable[str], now_s: float, retention_s: float) -> list[str]:
+    """Returns the copies to remove, by segment number.
+
+    A clock that jumps ahead looks like a long pause, so pauses count only in part. A clock that
+    was behind makes a copy look older than its predecessor, so it stays as long as that one does.
+    """
+    copies = []
+    for match in filter(None, map(ARCHIVED_NAME.fullmatch, names)):
+        with contextlib.suppress(ValueError):  # not a date, so the file is from another program
+            written_s = datetime.fromisoformat(match[2]).timestamp()
+            if written_s <= now_s:
+                copies.append((written_s, int(match[1].partition("_")[2]), match[0]))
+    kept, old = set(), []
+    age_s, later_s = 0.0, now_s
+    for written_s, number, name in sorted(copies, reverse=True):
+        age_s += min(later_s - written_s, retention_s * _PAUSE_SHARE_MAX)
+        later_s = written_s
+        if age_s > retention_s:
+            old.append((number, name))
+        else:
+            kept.add(number)
+    expired = []
+    for number, name in sorted(old):
+        if number - 1 in kept:
+            kept.add(number)
+        else:
+            expired.append(name)
+    return expired

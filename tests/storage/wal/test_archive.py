@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import gzip
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
@@ -35,7 +36,7 @@ class Directory:
     def __init__(self, segments: int, backlog_mb: int = 1024, *, is_archived: bool = True) -> None:
         self.files, self.archive = CrashableFileSystem(), CrashableFileSystem()
         self.now_ms = NOW_MS
-        tables = TableSet(self.files, 0)
+        self.tables = tables = TableSet(self.files, 0)
         tables.open()
         for number in range(1, segments + 2):
             self.files.create(segment_name(number)).append(bytes((number,)) * MEGABYTE)
@@ -73,20 +74,41 @@ async def test_without_an_archive_flushed_segments_are_removed() -> None:
     assert directory.segments() == [3]
 
 
+async def archived_after(days: Sequence[float]) -> list[int]:
+    """Archives one segment on each day, counted from `NOW_MS`; returns the remaining copies."""
+    directory = Directory(0)
+    for number, day in enumerate(days, start=1):
+        directory.now_ms = NOW_MS + int(day * 86_400_000)
+        directory.files.create(segment_name(number)).append(b"records")
+        directory.tables.append(log_edit(LogState(first_number=number + 1)))
+        assert await directory.flushed.step()
+    return [int(name[8:18]) for name in directory.archive.names()]
+
+
 async def test_old_copies_are_removed() -> None:
+    assert await archived_after(range(1, 13)) == [*range(5, 13)]
+
+
+async def test_a_clock_that_jumps_ahead_does_not_empty_the_archive() -> None:
+    assert await archived_after([1, 2, 3, 365, 365.1, 4]) == [1, 2, 3, 4, 5, 6]
+    assert await archived_after([*range(1, 13), 365]) == [*range(7, 14)]
+
+
+async def test_a_clock_that_was_behind_leaves_no_gap_in_the_archive() -> None:
+    days = [*range(1, 11), -20_000, -19_999, 11]
+    assert await archived_after(days) == [*range(4, 14)]
+    assert await archived_after([*days, *range(12, 19)]) == [*range(13, 21)]
+
+
+async def test_files_of_other_programs_stay_in_the_archive() -> None:
     directory = Directory(1)
-    days = {8: "20251224", 6: "20251226"}
-    for day in days.values():
-        directory.archive.create(f"segment_0000000001_{day}T000000Z.wal.gz")
-    directory.archive.create("notes.txt")
-    directory.archive.create("000001.wal.gz")  # of another program
-    await directory.flushed.step()
-    assert directory.archive.names() == [
-        "000001.wal.gz",
-        "notes.txt",
-        f"segment_0000000001_{days[6]}T000000Z.wal.gz",
-        "segment_0000000001_20260101T000000Z.wal.gz",
-    ]
+    others = {"notes.txt", "000001.wal.gz", "segment_0000000001_00000000T000000Z.wal.gz"}
+    copies = {f"segment_000000000{day}_2020010{day}T000000Z.wal.gz" for day in range(3, 10)}
+    for name in others | copies:
+        directory.archive.create(name)
+    assert await directory.flushed.step()
+    left = set(directory.archive.names())
+    assert others <= left and not copies <= left
 
 
 async def test_segment_stays_until_it_is_archived(
