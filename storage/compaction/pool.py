@@ -16,7 +16,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from importlib.util import find_spec
 
 import trio
@@ -323,15 +322,20 @@ class _Worker:
         while not self._is_stop_reported:
             with trio.move_on_after(STOP_CHECK_S):
                 return await self._stdout.receive_some(length)
-            with suppress(ChildProcessError):  # it has just ended
-                if os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOHANG):
-                    self._is_stop_reported = True
-                    logger.warning(
-                        "the worker process %d was stopped by a signal. Writes will be refused "
-                        "while flushes wait for it. Send it SIGCONT, or SIGKILL to replace it",
-                        self.pid,
-                    )
+            if self._is_stopped():
+                self._is_stop_reported = True
+                logger.warning(
+                    "the worker process %d was stopped by a signal. Writes will be refused while "
+                    "flushes wait for it. Send it SIGCONT, or SIGKILL to replace it",
+                    self.pid,
+                )
         return await self._stdout.receive_some(length)
+
+    def _is_stopped(self) -> bool:
+        try:
+            return os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOHANG) is not None
+        except ChildProcessError:  # it has just ended
+            return False
 
 
 def worker_command(shares: int | None = None) -> list[str]:

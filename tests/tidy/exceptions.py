@@ -9,6 +9,7 @@ WALL_CLOCK: Mapping[str, str] = {
     "meridian_resp/server/io.py": "the reactor's real clock; the simulator has its own",
     "storage/engine.py": "the default for the injected clock, which timestamps files",
     "tools/bench/machine.py": "a measurement carries its date",
+    "tools/ctl/commands/wal.py": "a write that is dated in the future shows a wrong clock",
 }
 
 #: Files that may keep a nursery on `self`.
