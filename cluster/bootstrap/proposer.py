@@ -360,7 +360,9 @@ def choose_voters(proposer: MemberView, others: Sequence[MemberView]) -> tuple[N
         on_machine = [v for v in in_rack if own.machine and v.machine == own.machine]
         return len(on_machine), len(in_rack), member.node
 
-    while len(chosen) < voters_wanted(len(eligible) + 1):
+    places = (member.metadata for member in (proposer, *eligible))
+    count = voters_wanted([(place.datacenter, place.rack, place.machine) for place in places])
+    while len(chosen) < count:
         chosen.append(min((member for member in eligible if member not in chosen), key=overlap))
     return tuple(member.node for member in chosen)
 

@@ -1,6 +1,6 @@
 """Chooses the next membership change of the metadata log.
 
-The target is 5, 3 or 1 voters, depending on the number of eligible members. Current voters stay.
+The target is 5, 3 or 1 voters, depending on the eligible members and their machines. Voters stay.
 New ones are spread over machines and racks, and are learners until they have caught up. A dead or
 leaving voter stays until there is a replacement. If one machine has a majority of the voters, one
 of them is exchanged for a member on a machine with fewer.
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Union
 
 from attrs import field, frozen
@@ -94,12 +94,20 @@ def next_voter_step(view: VoterView) -> VoterStep | None:
     return _learners_step(view)
 
 
-def voters_wanted(eligible: int) -> int:
-    return next(size for size in (5, 3, 1) if eligible >= size or size == 1)
+def voters_wanted(places: Collection[tuple[str, str, str]]) -> int:
+    """Returns the number of voters, given datacenter, rack and machine of each eligible member.
+
+    Three machines get five voters only if none needs to have three. A member without a machine
+    name counts as a machine of its own.
+    """
+    counts = [*Counter(place for place in places if place[2]).values()]
+    counts += [1] * (len(places) - sum(counts))
+    usable = sum(min(count, 2) for count in counts) if len(counts) >= 3 else len(places)
+    return next(size for size in (5, 3, 1) if usable >= size or size == 1)
 
 
 def target_voters(view: VoterView) -> list[NodeId]:
-    count = voters_wanted(len(view.eligible))
+    count = voters_wanted([_machine(view, node) for node in view.eligible])
     voters = sorted(NodeId(node) for node in view.status.configuration.voters)
     if _needs_voter_outside_home(view, voters):
         return voters

@@ -159,7 +159,7 @@ class MetadataSimulation:
         if left:
             return f"{left} are no members"
         eligible = eligible_members(current)
-        wanted = voters_wanted(len(eligible))
+        wanted = voters_wanted([("", "", current.members[node].machine) for node in eligible])
         status = leader.log.status
         is_settled = len(status.voters) == wanted and not status.learners
         if not (is_settled and set(status.voters) <= eligible):

@@ -214,6 +214,14 @@ def test_the_first_voters_are_spread_over_failure_domains(domain: str) -> None:
     assert choose_voters(first, others) == tuple(map(node_id, (1, 3, 4)))
 
 
+def test_none_of_three_machines_gets_a_majority_of_the_first_voters() -> None:
+    first, *others = (
+        evolve(view(number), metadata=NodeMetadata(machine=name))
+        for number, name in enumerate("aaabc", 1)
+    )
+    assert choose_voters(first, others) == tuple(map(node_id, (1, 4, 5)))
+
+
 def test_a_compacted_journal_keeps_a_prepared_or_committed_proposal() -> None:
     node = Node(2, 1, 3)
     for message, stage in ((PREPARE, Stage.PREPARED), (COMMIT, Stage.COMMITTED)):

@@ -288,7 +288,7 @@ def test_backups_from_a_rolling_restart_are_accepted_together(count: int) -> Non
         world.run(1.0)
     world.run(10.0)
     assert world.world.running() == world.machines and world.is_agreed()
-    assert len(newest.state.log.status.voters) == voters_wanted(count)
+    assert len(newest.state.log.status.voters) == voters_wanted([("", "", "")] * count)
     current = map_of(newest)
     assert all(current.members[node].set_backs for node in old_nodes)
     assert all(current.partitions[n].voters == one.voters for n, one in partitions.items())

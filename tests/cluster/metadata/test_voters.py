@@ -221,6 +221,9 @@ def test_voters_leave_a_machine_that_has_a_majority() -> None:
     assert machines_of_voters("aaaaabbcc") in ("aabbc", "aabcc")
     assert machines_of_voters("aaaaabbbb") == "aaabb"
     assert machines_of_voters("aaaaaa") == "aaaaa"
+    assert machines_of_voters("aaabc") == machines_of_voters("aaaaabc") == "abc"
+    assert machines_of_voters("aaabbc") == "aabbc"
+    assert machines_of_voters("aaabcd") == "aabcd"
 
 
 def with_copies_and_outsiders(count: int, name: str, *outsiders: NodeId) -> ClusterMap:
