@@ -30,6 +30,11 @@ from tools.ctl.progress import (
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
+_NEW_SEEDS = (
+    "add remaining nodes to `seeds` before you start nodes with empty directories. If all their"
+    " seeds are new too, they form a second, empty cluster"
+)
+
 
 def add(commands: Commands) -> None:
     verbs = add_group(commands, "datacenter", "keep copies in other datacenters, and use them")
@@ -92,10 +97,17 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
         before = cluster.status()
         if not any(setting.startswith(COPIES_PREFIX) for setting in before.settings):
             _require_consent_to_empty(cluster, nodes, options.accept_empty)
-        yield from accept_loss(cluster, nodes, options)
+        if (yield from accept_loss(cluster, nodes, options)):
+            yield Line(f"note: {_NEW_SEEDS}", {"event": "note", "text": _NEW_SEEDS})
         if options.wait:
             status = yield from _wait_until(cluster, _is_at_home)
             require_no_lost_slots(status, before.slots_unowned)
+            if status.home_datacenter == name and status.datacenters:
+                raise Failure(
+                    f"the loss is accepted, but the home is still {name}, because the map had a"
+                    " remaining node there. Run meridian-ctl datacenter switchover"
+                    f" {status.datacenters[0].name} --wait"
+                )
             yield _last_line(status)
 
 

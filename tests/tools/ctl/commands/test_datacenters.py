@@ -90,6 +90,17 @@ def test_a_failover_without_copies_empties_only_the_named_slots(
     assert ("--accept-empty '0-16383'" in complaint) == bool(expected)
 
 
+def test_a_failover_that_leaves_the_home_in_the_lost_datacenter_fails(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    cluster = fake_cluster(with_copies())
+    cluster.answer = lambda _: Done("a loss", 1)
+    command = "datacenter failover --accept-loss dc1 --accept-empty 0-16383 --yes --wait"
+    code, lines, complaint = ran(cluster, capsys, *command.split())
+    assert code == 1 and "switchover dc2" in complaint
+    assert any("add remaining nodes to `seeds`" in line for line in lines)
+
+
 def test_without_copies_a_switchover_fails_if_the_data_is_elsewhere(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
