@@ -60,6 +60,10 @@ _DIVERGED: Final = (
     " older copies. The two nodes may have different writes, so they must not run together. See"
     ' "Diverged histories" in docs/cluster.md'
 )
+_NO_SEEDS: Final = (
+    "After a lost disk, this node would form a second, empty cluster. Name the other machines in "
+    "seeds, and remove cluster-bootstrap yes if it is set"
+)
 _ORPHANED_KEYS: Final = (
     "This node was removed from its cluster, or has lost its id. Its keys are still in the data "
     "directory, but are not served. To join a cluster, start it with an empty directory. To serve "
@@ -176,6 +180,7 @@ class ControlPlane:
             reports=self._reporting.reports,
             counts=dict(state.outbox.counts),
             protocol=0 if state.map is None else state.map.protocol,
+            other_clusters=self._others.warnings(),
         )
 
     def check_invariants(self) -> None:
@@ -393,6 +398,8 @@ class ControlPlane:
             )
         self._have_members_changed |= not newer.has_layout_of(state.map)
         self._rebalancing.check_soon()
+        if self._needs_seeds(newer) and not self._needs_seeds(state.map):
+            state.outbox.log(logging.WARNING, _NO_SEEDS)
         state.map, state.is_detached = newer, False
         swim.set_cluster(newer.cluster, now)
         swim.advertise_epoch(newer.epoch)
@@ -403,6 +410,14 @@ class ControlPlane:
                 swim.remove(node, now, quarantine_s=state.options.removal_quarantine_s)
         self._old_copies.map_changed(newer)
         state.publish_map()
+
+    def _needs_seeds(self, current: ClusterMap | None) -> bool:
+        """Whether this machine forms a cluster by itself, although the map has other machines."""
+        options = self.state.options.bootstrap
+        if current is None or options.seeds or not (options.is_bootstrap or options.members_min):
+            return False
+        machines = {member.machine for member in current.members.values()}
+        return len(machines) > 1 and len(current.members) > options.members_min
 
     def _on_members_changed(self) -> None:
         self._have_members_changed = False

@@ -1,7 +1,7 @@
 """Keeps clusters apart. They never merge, because each may have its own value for the same key.
 
 CLUSTER MEET first asks the other node for its cluster id, and fails if the ids differ. Gossip
-from another cluster is dropped with a warning.
+from another cluster is dropped with a warning, in the log and in `meridian-ctl status`.
 
 Two clusters can invite the same node, and only one gets it. So if one side is in a cluster,
 MERIDIAN JOIN keeps asking until the other side is in it too.
@@ -25,6 +25,8 @@ _ANSWER_TIMEOUT_S = 12.0
 _WARNING_INTERVAL_S = 60.0
 #: The warning is delayed, because the other cluster may turn out to be a recovery of this one.
 _WARNING_DELAY_S = 2.0
+#: A node contacts only one dead member per `reconnect_interval_s`, so gossip may be rare.
+_SHOWN_S = 300.0
 _CLUSTERS_MAX = 64
 _ADDED_TWICE = (
     ". Both clusters may list the new node. Remove it from the one that it has not joined, with "
@@ -53,6 +55,7 @@ class _Contact:
     endpoint: Endpoint
     warn_at: float | None
     forget_at: float
+    heard_at: float
 
 
 class OtherClusters:
@@ -72,7 +75,7 @@ class OtherClusters:
         for cluster, contact in self._contacts.items():
             if contact.warn_at is not None and now >= contact.warn_at:
                 contact.warn_at = None
-                self._warn(cluster, contact.endpoint)
+                self._state.outbox.log(logging.WARNING, self._warning(cluster, contact))
         for request_id, meeting in list(self._meetings.items()):
             if now >= meeting.ends_at and meeting.needs_answer:
                 del self._meetings[request_id]
@@ -131,22 +134,38 @@ class OtherClusters:
         ):
             state.outbox.send(gossip.endpoint, ClusterRecovered(current))
             return
-        known = self._contacts.get(gossip.cluster)
-        if known is None or state.now >= known.forget_at:
+        known, now = self._contacts.get(gossip.cluster), state.now
+        if known is None or now >= known.forget_at:
             if len(self._contacts) >= _CLUSTERS_MAX:
                 self._contacts.clear()
             self._contacts[gossip.cluster] = _Contact(
-                gossip.endpoint, state.now + _WARNING_DELAY_S, state.now + _WARNING_INTERVAL_S
+                gossip.endpoint, now + _WARNING_DELAY_S, now + _WARNING_INTERVAL_S, now
             )
+        else:
+            known.endpoint, known.heard_at = gossip.endpoint, now
 
-    def _warn(self, cluster: ClusterId, endpoint: Endpoint) -> None:
-        text = (
-            f"{endpoint} is in another cluster, {cluster}, and this node is in "
+    def warnings(self) -> tuple[str, ...]:
+        """Describes the other clusters whose gossip has arrived in the last minutes."""
+        state, current = self._state, self._state.map
+        if current is None or not self._contacts:
+            return ()
+        own = {current.cluster, *(former.cluster for former in current.continues)}
+        joined = {it.endpoint for it in state.live_members() if it.cluster == current.cluster}
+        return tuple(
+            self._warning(cluster, contact)
+            for cluster, contact in self._contacts.items()
+            if state.now < contact.heard_at + _SHOWN_S
+            and cluster not in own
+            and contact.endpoint not in joined
+        )
+
+    def _warning(self, cluster: ClusterId, contact: _Contact) -> str:
+        return (
+            f"{contact.endpoint} is in another cluster, {cluster}, and this node is in "
             f"{self._state.bootstrap.cluster}. Clusters never merge: they ignore each other. If "
             "they should be one, empty one of them, send CLUSTER RESET to its nodes, then "
             "CLUSTER MEET. If not, correct the seeds"
         )
-        self._state.outbox.log(logging.WARNING, text)
 
     def _ask(self, request_id: int, meeting: _Meeting) -> None:
         meeting.repeat_at = min(self._state.now + _REPEAT_S, meeting.ends_at)

@@ -21,6 +21,7 @@ class ControlStatistics:
         map_epoch, protocol: 0 without a map.
         reports: by member, as of the last `CollectReports`.
         counts: dropped packets and messages by reason.
+        other_clusters: a warning for each other cluster that has recently contacted this node.
     """
 
     stage: str
@@ -31,6 +32,7 @@ class ControlStatistics:
     reports: Mapping[NodeId, NodeReport]
     counts: Mapping[str, int]
     protocol: int = 0
+    other_clusters: tuple[str, ...] = ()
 
 
 @frozen

@@ -6,7 +6,7 @@ Leaders, keys and sizes come from the reports of the members. Call `collect_repo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -168,6 +168,24 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
                 f"If its disk is lost: meridian-ctl recover --accept-loss {name[:8]}"
             )
     yield from overview.crowded()
+    yield from _shared_names(cluster_map, live)
+    yield from port.statistics().control.other_clusters
+
+
+def _shared_names(cluster_map: ClusterMap, live: Collection[NodeId]) -> Iterable[str]:
+    """Workers are named after their machine, so equal host names give them equal names too."""
+    first_named: dict[tuple[str, ...], MapMember] = {}
+    for node, member in cluster_map.members.items():
+        if node in live and member.name and member.machine:
+            place = member.datacenter, member.rack, member.machine, member.name
+            first = first_named.setdefault(place, member)
+            if first.endpoint.host != member.endpoint.host:
+                yield (
+                    f"the nodes {first.label} and {member.label} have the same name and `machine`,"
+                    " so copies are placed as if they were on one machine. Restart one of them"
+                    " with another `machine`, or another `node-name` if they share a machine"
+                )
+                return
 
 
 def _is_needed(cluster_map: ClusterMap, node: NodeId) -> bool:

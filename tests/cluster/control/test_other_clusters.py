@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from cluster import requests as r
+from cluster.bootstrap.options import BootstrapOptions
 from cluster.identity import Endpoint
 from cluster.membership.options import SwimOptions
 from cluster.metadata.commands import SetMemberState
 from cluster.metadata.values import MemberState
 from cluster.options import ControlOptions
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
+from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import World
 
 
@@ -74,6 +76,55 @@ def test_seeds_in_another_cluster_lead_to_a_warning_on_both_sides() -> None:
         False,
     }
     assert map_of(lost).cluster != map_of(world.machines[0]).cluster
+
+
+@pytest.mark.parametrize("remedy", ["stop", "join"])
+def test_a_second_cluster_at_the_address_of_a_member_is_reported_while_it_runs(
+    remedy: str,
+) -> None:
+    world = CalmWorld(3)
+    world.meet()
+    lost = world.machines[2]
+    world.world.crash(lost, "dropped")
+    world.run(60.0)
+    world.network.divide({lost.port.number})
+    lost.disk = CrashableFileSystem()
+    world.world.start(lost)
+    world.must(lost, r.Form())
+    world.run(2.0)
+    world.network.heal()
+
+    def counts() -> list[int]:
+        planes = [it.process.plane for it in world.machines if it.process]
+        return [len(plane.statistics().other_clusters) for plane in planes]
+
+    for _ in range(10):
+        world.run(60.0)
+        assert counts() == [1, 1, 1]
+    if remedy == "stop":
+        world.world.crash(lost, "dropped")
+        world.run(301.0)
+    else:
+        world.world.is_honest = False  # messages for the dead voter now reach a member
+        world.must(lost, r.Reset())
+        world.run(5.0)
+        world.meet(lost)
+        world.run(5.0)
+    assert not any(counts())
+
+
+@pytest.mark.parametrize("has_seeds", [False, True])
+def test_a_node_that_would_form_a_second_cluster_after_a_lost_disk_warns(has_seeds: bool) -> None:
+    world, lines = CalmWorld(0), []
+    world.network.print_line = lines.append
+    seeds = frozenset([Endpoint("10.0.0.2", 7400)] if has_seeds else [])
+    options = ControlOptions(bootstrap=BootstrapOptions(is_bootstrap=True, seeds=seeds))
+    world.machines.append(world.world.add(options))
+    world.run(10.0)
+    assert not any("second, empty cluster" in line for line in lines)
+    world.machines += [world.world.add(ControlOptions()) for _ in range(2)]
+    world.meet()
+    assert sum("second, empty cluster" in line for line in lines) == (not has_seeds)
 
 
 def test_meeting_a_node_that_starts_later_succeeds() -> None:

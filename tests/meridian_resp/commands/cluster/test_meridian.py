@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from cluster.identity import Endpoint
 from cluster.metadata.commands import UpdateMember
 from cluster.metadata.metadata_log import MetadataStatus
 from meridian_resp.commands.cluster.meridian import HELP
@@ -82,6 +83,17 @@ def test_copies_that_share_a_rack_without_need_are_a_trouble() -> None:
     [trouble] = answered(runner, "CLUSTER-STATUS")["troubles"]
     assert "of 128 partitions have more copies on one machine or rack than necessary" in trouble
     assert "meridian-ctl commit" in trouble
+
+
+@pytest.mark.parametrize(("host", "count"), [("127.0.0.1", 0), ("10.0.0.9", 1)])
+def test_two_hosts_with_one_name_are_a_trouble(host: str, count: int) -> None:
+    runner = ClusterRunner(is_enabled=False)
+    first, second = (replace(member(n), name="db-worker-1", machine="db") for n in (1, 2))
+    second = replace(second, endpoint=Endpoint(host, 7400))
+    current = run(run(first_map(3), UpdateMember(first)), UpdateMember(second))
+    runner.fake.cluster = fake_cluster(current)
+    troubles = answered(runner, "CLUSTER-STATUS")["troubles"]
+    assert ["have the same name and `machine`" in it for it in troubles] == [True] * count
 
 
 def test_help_names_every_subcommand() -> None:
