@@ -57,6 +57,9 @@ _PIECES_PER_CALL: Final = 8
 TRANSFERS_MAX: Final = 2
 _POLL_S: Final = 0.25
 _REPEAT_S: Final = 2.0
+#: While the connection lasts, missing pieces are probably queued, and a repetition would only add
+#: to that queue. So they are requested again only after this long without a piece.
+_REPEAT_PIECES_S: Final = 60.0
 #: The sender gives up a transfer whose receiver was silent for this long.
 _SILENCE_S: Final = 15.0
 #: How long the sender keeps its log after the last piece, at most.
@@ -404,12 +407,21 @@ class Transfers:
         )
         asked: deque[FileRequest] = deque()
         unwritten: list[FileData] = []
+        link, advanced_at = self._state.links.get(transfer.peer), trio.current_time()
         while transfer.done_bytes < transfer.total_bytes:
             for request in islice(unasked, _PIECES_IN_FLIGHT - len(asked)):
                 asked.append(request)
                 self._post(transfer.peer, request)
             piece = await transfer.take()
             if piece is None:
+                former, link = link, self._state.links.get(transfer.peer)
+                if link is former and trio.current_time() < advanced_at + _REPEAT_PIECES_S:
+                    # There is no such file, so this only keeps the sender from giving up.
+                    self._post(
+                        transfer.peer, FileRequest(transfer.number, len(snapshot.tables), 0)
+                    )
+                    continue
+                advanced_at = trio.current_time()
                 for request in asked:
                     self._post(transfer.peer, request)
             elif isinstance(piece, FileData) and (piece.file, piece.offset) == (
@@ -428,6 +440,7 @@ class Transfers:
                 transfer.done_bytes += size
                 self.received_bytes += size
                 await self._throttle(size)
+                advanced_at = trio.current_time()
 
     async def _use(self, transfer: Transfer, need: Need) -> bool:
         """Installs a complete snapshot, or lets it wait. Returns False if it is of no use."""

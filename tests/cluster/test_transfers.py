@@ -101,6 +101,8 @@ class Pair:
         self.a, self.b = Node("A", self.wakeup.ring), Node("B", self.wakeup.ring)
         self.maps = Maps(dict.fromkeys(KEYS, "A"))
         self.change: Callable[[Message], Message] = lambda message: message
+        #: If set, pieces are collected here instead of being delivered.
+        self.held: list[Message] | None = None
         self.want("AB")
         self.connect()
 
@@ -136,6 +138,9 @@ class Pair:
         for report in core.take_reports():
             self.maps.report(report)
         for _, messages in result.messages:
+            if self.held is not None:
+                self.held += [it for it in messages if isinstance(it, FileData)]
+                messages = [it for it in messages if not isinstance(it, FileData)]
             received = decode_messages(encode_messages([*map(self.change, messages)]))
             peer.core.receive(peer.core.state.links[core.state.name], received, now)
 
@@ -168,6 +173,24 @@ async def running() -> AsyncIterator[Pair]:
         pair.a.engine.store.commit(batch)
         yield pair
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("are_lost", [False, True])
+async def test_late_pieces_are_sent_once_and_lost_ones_again(
+    autojump_clock: MockClock, are_lost: bool
+) -> None:
+    """On a slow link, repetitions would delay the next pieces, which causes more of them."""
+    async with running() as pair:
+        await pair.run_halfway()
+        pair.held, until = [], trio.current_time() + 30
+        await pair.run_until(lambda: trio.current_time() > until)
+        held, pair.held = pair.held, None
+        assert len({(it.transfer, it.file, it.offset) for it in held}) == len(held) > 0
+        if not are_lost:
+            pair.b.core.receive(pair.b.core.state.links["A"], held, trio.current_time())
+        await pair.run_to_end()
+        assert pair.b.records() == pair.a.records()
+        assert (pair.a.transfers.sent_bytes > pair.b.transfers.received_bytes) == are_lost
 
 
 async def test_partitions_move_at_the_allowed_speed_and_leave_no_files(
