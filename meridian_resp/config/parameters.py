@@ -202,7 +202,7 @@ class Parameters(StorageParameters):
         Section.LIMITS, "Seconds between two PINGs to Redis replicas.",
         aliases=("repl-ping-slave-period",))
     repl_timeout_s: int = integer("repl-timeout", 60, 1, (1 << 31) - 1, Section.LIMITS,
-        "Seconds for which a primary may be silent, or a replica may stop reading its snapshot.")
+        "Seconds for which a primary or replica may be silent, or stop reading a snapshot.")
     repl_json: bool = switch("repl-json", False, Section.LIMITS,
         "All Redis replicas have RedisJSON. Otherwise they are refused while there is JSON.")
     repl_field_expiry: bool = switch("repl-field-expiry", False, Section.LIMITS,

@@ -83,6 +83,8 @@ class _Replica:
         known: the extensions in its file; None until that is measured.
         needed: the extensions in the commands.
         missed: if it continues without a file, the reply to PSYNC and its part of the backlog.
+        silent_beats: how often `beat` has found `active_at_s` unchanged. Unlike a time, this does
+            not grow while the server itself is paused.
     """
 
     session: Session
@@ -95,6 +97,8 @@ class _Replica:
     needed: set[Extension] = attrs.Factory(set)
     missed: list[bytes | bytearray] = attrs.Factory(list)
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    active_at_s: float = 0.0
+    silent_beats: int = 0
 
 
 class RedisReplicas:
@@ -407,6 +411,13 @@ class RedisReplicas:
         for session, replica in self._replicas.items():
             if replica.known is None and not (session.is_gone or session.replies.is_sendable):
                 self._put(session, b"\n")
+            # It sends an acknowledgement each second, or an empty line while it loads the file.
+            if replica.state.is_psync and replica.state.is_online:
+                is_silent = session.last_active_s == replica.active_at_s
+                replica.active_at_s = session.last_active_s
+                replica.silent_beats = replica.silent_beats + 1 if is_silent else 0
+                if replica.silent_beats > self._context.settings.repl_timeout_s:
+                    self._disconnect(replica, "it has sent nothing for repl-timeout")
 
     # --- the file ---
 

@@ -108,6 +108,7 @@ class Turns:
                 self._output.dirty.append(session)
             return
         if not commands:
+            session.last_active_s = self.started_s
             limit = self._settings.client_query_buffer_limit_bytes
             if parser.buffered > limit:
                 reason = f"query buffer above its limit of {limit} bytes"

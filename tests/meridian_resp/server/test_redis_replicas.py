@@ -354,6 +354,23 @@ async def test_a_replica_that_does_not_read_is_disconnected(
     )
 
 
+@pytest.mark.parametrize("sign", [request("REPLCONF", "ACK", "0"), b"\n"])
+async def test_a_silent_replica_is_disconnected_after_repl_timeout(
+    server: SimulatedServer, autojump_clock: MockClock, sign: bytes
+) -> None:
+    """Otherwise WAIT would count it beside its next connection. SYNC has no acknowledgements."""
+    client = connect(server)
+    await client.ask("CONFIG SET repl-timeout 3 repl-ping-replica-period 1")
+    await attach(server, "SYNC")
+    replica = await attach(server, "PSYNC ? -1")
+    for _ in range(10):
+        replica.send(sign)
+        await trio.sleep(1)
+    assert b"connected_slaves:2" in await client.ask("INFO replication")
+    await trio.sleep(6)
+    assert b"connected_slaves:1" in await client.ask("INFO replication")
+
+
 @pytest.mark.parametrize("write", ["JSON.SET j $ 1", "HSETEX h EX 100 FIELDS 1 f v"])
 async def test_a_replica_gets_newer_types_only_after_a_file_with_them(
     server: SimulatedServer, autojump_clock: MockClock, write: str
