@@ -41,6 +41,10 @@ class PeerLink(Protocol):
     def queued_bytes(self) -> int:
         """Bytes that have not been sent yet."""
 
+    @property
+    def receiving_at(self) -> float | None:
+        """When the last bytes of an incomplete message arrived; None between messages."""
+
     def send(self, message: PeerMessage) -> bool:
         """Queues a message for the next flush. Returns False if it could not be queued."""
 

@@ -399,6 +399,10 @@ class Replicator:
         self.state.heard_at[peer] = float("-inf")
         self.state.timers_at = self.state.now
 
+    def note_receiving(self, peer: str, at: float) -> None:
+        """Counts a part of a message as a sign of life. On a slow link the whole takes long."""
+        self.state.heard_at[peer] = at
+
     # A tick.
 
     def receive(self, link: Link, messages: Sequence[Message], now: float) -> None:

@@ -115,6 +115,10 @@ class Link:
         unsent = self.unsent
         return self.core.queued_bytes + (0 if unsent is None else len(unsent))
 
+    @property
+    def receiving_at(self) -> float | None:
+        return self.heard_at if self.core.has_partial_frame else None
+
     def send(self, message: PeerMessage) -> bool:
         """Queues a message; returns False if the queue is full or the link is closed."""
         is_queued = self.state is not LinkState.CLOSING and self.core.queue(message)

@@ -129,6 +129,10 @@ class LinkCore:
             self._check_tls(self._tls)
         return messages
 
+    @property
+    def has_partial_frame(self) -> bool:
+        return self._reader.buffered_bytes > 0
+
     def refuse(self, reason: Refusal) -> None:
         """Fails an unfinished handshake and queues the refusal."""
         assert not self.is_up, "refused after it was up"

@@ -70,6 +70,14 @@ class SocketNetwork:
         code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return os.strerror(code) if code else ""
 
+    def is_gone(self, address: str) -> bool:
+        try:
+            with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
+                probe.bind((address, 0))
+        except OSError as error:
+            return error.errno == errno.EADDRNOTAVAIL
+        return False
+
 
 class SocketListener:
     """`PeerListener` on TCP."""

@@ -92,7 +92,7 @@ class PeerSockets:
         names: the resolver. Without one, only IP addresses work.
         learns_address: the host of `identity` is a guess. The local address of the first link
             replaces it. If that is a loopback address, the first link with a non-loopback address
-            replaces it again.
+            replaces it again. So does a later link if the machine has lost the address.
     """
 
     def __init__(
@@ -416,9 +416,12 @@ class PeerSockets:
         assert link.connection is not None, "greeted without a connection"
         held = self.identity.endpoint
         host = link.connection.getsockname()[0]
-        if self._has_link_address and (is_loopback(host) or not is_loopback(held.host)):
+        if not self._has_link_address:
+            return Endpoint(host, held.port)
+        if host == held.host or is_loopback(host):
             return held
-        return Endpoint(host, held.port)
+        is_better = is_loopback(held.host) or self._network.is_gone(held.host)
+        return Endpoint(host, held.port) if is_better else held
 
     def learn_of(self, other: Endpoint) -> None:
         """Replaces this node's loopback address if the peer is on another machine."""

@@ -62,6 +62,9 @@ class Network(Protocol):
     def dial_failure(self, connection: Connection) -> str:
         """Returns why a connection attempt failed; empty if it succeeded."""
 
+    def is_gone(self, address: str) -> bool:
+        """Returns whether this machine certainly does not have an IP address."""
+
 
 class Names(Protocol):
     """Resolves host names."""

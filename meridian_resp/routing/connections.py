@@ -233,6 +233,10 @@ class Connections:
     def check(self, now: float, timeout_s: float) -> None:
         """Marks peers that have been silent for the timeout, and drops former members."""
         for connection in list(self.by_node.values()):
+            receiving_at = connection.link.receiving_at
+            if receiving_at is not None and receiving_at > connection.heard_at:
+                connection.heard_at = receiving_at
+                self._replicas.core.note_receiving(connection.node, receiving_at)
             silence_s = now - connection.heard_at
             if not self._port.is_member(connection.node, connection.link.start):
                 self.drop(connection, "the node is no longer a member", now)

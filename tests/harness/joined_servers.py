@@ -122,6 +122,7 @@ class Link:
         self.queue: deque[bytes] = deque()
         self.queued_bytes = 0
         self.is_up = True
+        self.receiving_at: float | None = None
 
     def send(self, message: PeerMessage) -> bool:
         if self.is_up:
@@ -337,6 +338,23 @@ class JoinedServers:
         self.held.clear()
         self.wakeup.ring()
 
+    async def throttle(self, source: int, target: int, bytes_per_s: int) -> None:
+        """Limits the speed from one server to another, until cancelled."""
+        self.delayed.add((source, target))
+        arrived_bytes = 0.0
+        while True:
+            await trio.sleep(_STEP_S)
+            link = self.links.get((min(source, target), max(source, target)))
+            if link is None:
+                continue
+            end = link if source < target else link.other
+            arrived_bytes += bytes_per_s * _STEP_S
+            while end.queue and len(end.queue[0]) <= arrived_bytes:
+                arrived_bytes -= len(end.queue[0])
+                self._deliver_next(end)
+            arrived_bytes *= bool(end.queue)
+            end.other.receiving_at = end.peer.io.monotonic() if end.queue else None
+
     async def deliver(self) -> None:
         while True:
             await self.wakeup.wait()
@@ -357,12 +375,15 @@ class JoinedServers:
         if end.queue and end.peer.io.is_paused:
             return
         while end.queue and end.is_up and (end.owner.number, end.peer.number) not in self.held:
-            data = end.queue.popleft()
-            end.queued_bytes -= len(data)
-            end.peer.serving.on_message(end.other, decode_message(data))
-            end.peer.node.output.request_tick()
-            if len(data) > 1 << 16:
-                end.owner.node.output.request_tick()  # its socket has become writable
+            self._deliver_next(end)
+
+    def _deliver_next(self, end: Link) -> None:
+        data = end.queue.popleft()
+        end.queued_bytes -= len(data)
+        end.peer.serving.on_message(end.other, decode_message(data))
+        end.peer.node.output.request_tick()
+        if len(data) > 1 << 16:
+            end.owner.node.output.request_tick()  # its socket has become writable
 
 
 @asynccontextmanager

@@ -105,6 +105,8 @@ class MemoryNetwork:
         self.ends: list[PeerEnd] = []
         self._cuts: set[frozenset[str]] = set()
         self.buffer_bytes = BUFFER_BYTES
+        #: Addresses that their machines have lost.
+        self.gone: set[str] = set()
 
     def listen(self, io: MemoryIo, host: str, port: int = PORT) -> MemoryListener:
         """Returns a `PeerListener` for a node at this address."""
@@ -160,6 +162,9 @@ class NodeNetwork:
     def dial_failure(self, connection: Connection) -> str:
         assert isinstance(connection, PeerEnd), "dialled by another network"
         return connection.failure
+
+    def is_gone(self, address: str) -> bool:
+        return address in self._network.gone
 
 
 def identity_of(seed: int, **changes: object) -> PeerIdentity:

@@ -15,6 +15,7 @@ from cluster.transport.messages import (
     NodeStateRequest,
     PeerMessage,
 )
+from cluster.transport.network import SocketNetwork
 from meridian_resp.server.io import READABLE
 from tests.harness.memory_io import START_MS
 from tests.harness.memory_peers import (
@@ -368,6 +369,32 @@ def test_a_node_learns_its_address_from_its_first_link(is_dialling: bool) -> Non
     assert group.nodes[1].peers.send(node.endpoint, ClaimsRequest(2))
     group.run()
     assert node.peers.identity.endpoint.host == "10.9.9.9"
+
+    group.network.gone.add("10.9.9.9")
+    assert node.peers.send(group.add().endpoint, ClaimsRequest(3))
+    group.run()
+    assert node.peers.identity.endpoint == group.nodes[-1].links[0].endpoint == node.endpoint
+
+
+def test_only_an_address_that_the_machine_lacks_is_gone() -> None:
+    network = SocketNetwork()
+    assert network.is_gone("192.0.2.1") and not network.is_gone("127.0.0.1")
+
+
+def test_a_link_shows_when_a_part_of_a_message_has_arrived() -> None:
+    group = PeerGroup(2)
+    group.network.buffer_bytes = 1000
+    sender, receiver = group.nodes
+    assert sender.peers.send(receiver.endpoint, ClaimsRequest(1))
+    group.run()
+    (link,) = receiver.links
+    assert sender.peers.send(receiver.endpoint, GroupMessages(bytes(5000)))
+    group.now_s = 0.5
+    sender.peers.flush()
+    receiver.tick()
+    assert link.receiving_at == pytest.approx(receiver.io.monotonic())
+    group.run()
+    assert link.receiving_at is None and len(receiver.received) == 2
 
 
 def test_a_node_learns_no_address_of_the_family_on_which_it_does_not_listen() -> None:

@@ -145,6 +145,19 @@ async def test_a_reply_waits_longer_for_followers_that_receive_a_long_entry(
         assert await client.ask(f"SET {KEY} {'v' * 700_000}") == "OK"
 
 
+@pytest.mark.parametrize(("size", "seconds"), [(300_000, 3), (1_000_000, 15)])
+async def test_a_follower_on_a_slow_link_gets_an_entry_that_takes_longer_than_any_timeout(
+    autojump_clock: MockClock, size: int, seconds: int
+) -> None:
+    async with joined() as servers, trio.open_nursery() as nursery:
+        nursery.start_soon(servers.throttle, 1, 3, size // seconds)
+        client = servers.connect(1)
+        assert await client.ask(f"SET {KEY} {'v' * size}") == "OK"
+        await trio.sleep(seconds + 2)
+        assert await client.ask(f"CONSISTENCY ALL SET {KEY} v") == "OK"
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_failed_allocation_during_a_keepalive_ends_the_process(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
