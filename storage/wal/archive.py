@@ -188,30 +188,23 @@ class FlushedSegments:
 
 
 def _expired(names: Iterable[str], now_s: float, retention_s: float) -> list[str]:
-    """Returns the copies to remove, by segment number.
+    """Returns the copies to remove. They precede all others, so the log gets no gap.
 
-    A clock that jumps ahead looks like a long pause, so pauses count only in part. A clock that
-    was behind makes a copy look older than its predecessor, so it stays as long as that one does.
+    The clock may have jumped, so the age of a copy is the sum of the pauses after it, each within
+    limits. A copy with a recent date stays anyway, as two servers may have used the archive.
     """
     copies = []
     for match in filter(None, map(ARCHIVED_NAME.fullmatch, names)):
         with contextlib.suppress(ValueError):  # not a date, so the file is from another program
             written_s = datetime.fromisoformat(match[2]).timestamp()
-            if written_s <= now_s:
-                copies.append((written_s, int(match[1].partition("_")[2]), match[0]))
-    kept, old = set(), []
+            copies.append((int(match[1].partition("_")[2]), written_s, match[0]))
+    expired: list[str] = []
     age_s, later_s = 0.0, now_s
-    for written_s, number, name in sorted(copies, reverse=True):
-        age_s += min(later_s - written_s, retention_s * _PAUSE_SHARE_MAX)
+    for _, written_s, name in sorted(copies, reverse=True):
+        age_s += min(max(later_s - written_s, 0), retention_s * _PAUSE_SHARE_MAX)
         later_s = written_s
-        if age_s > retention_s:
-            old.append((number, name))
-        else:
-            kept.add(number)
-    expired = []
-    for number, name in sorted(old):
-        if number - 1 in kept:
-            kept.add(number)
+        if age_s <= retention_s or 0 <= now_s - written_s <= retention_s:
+            expired.clear()
         else:
             expired.append(name)
-    return expired
+    return expired[::-1]

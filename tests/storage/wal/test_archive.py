@@ -98,12 +98,25 @@ async def test_a_clock_that_was_behind_leaves_no_gap_in_the_archive() -> None:
     days = [*range(1, 11), -20_000, -19_999, 11]
     assert await archived_after(days) == [*range(4, 14)]
     assert await archived_after([*days, *range(12, 19)]) == [*range(13, 21)]
+    assert await archived_after([*range(1, 11), *range(-20_000, -19_989), 22]) == [*range(16, 23)]
+
+
+async def test_a_copy_that_is_dated_in_the_future_is_removed_in_its_turn() -> None:
+    assert await archived_after([1, 365, *range(3, 15)]) == [*range(7, 15)]
+
+
+async def test_new_copies_stay_beside_higher_numbers_of_an_earlier_server() -> None:
+    directory = Directory(2)
+    for day in range(10, 30):
+        directory.archive.create(f"segment_00000001{day}_202512{day}T000000Z.wal.gz")
+    assert await directory.flushed.step()
+    assert [int(name[8:18]) for name in directory.archive.names()[:2]] == [1, 2]
 
 
 async def test_files_of_other_programs_stay_in_the_archive() -> None:
     directory = Directory(1)
     others = {"notes.txt", "000001.wal.gz", "segment_0000000001_00000000T000000Z.wal.gz"}
-    copies = {f"segment_000000000{day}_2020010{day}T000000Z.wal.gz" for day in range(3, 10)}
+    copies = {f"segment_0000000000_2020010{day}T000000Z.wal.gz" for day in range(3, 10)}
     for name in others | copies:
         directory.archive.create(name)
     assert await directory.flushed.step()
