@@ -97,12 +97,13 @@ def next_voter_step(view: VoterView) -> VoterStep | None:
 def voters_wanted(places: Collection[tuple[str, str, str]]) -> int:
     """Returns the number of voters, given datacenter, rack and machine of each eligible member.
 
-    Three machines get five voters only if none needs to have three. A member without a machine
-    name counts as a machine of its own.
+    Three machines in one datacenter get five voters only if none needs to have three. A member
+    without a machine name counts as a machine of its own.
     """
     counts = [*Counter(place for place in places if place[2]).values()]
     counts += [1] * (len(places) - sum(counts))
-    usable = sum(min(count, 2) for count in counts) if len(counts) >= 3 else len(places)
+    can_spread = len(counts) >= 3 and len({place[0] for place in places}) == 1
+    usable = sum(min(count, 2) for count in counts) if can_spread else len(places)
     return next(size for size in (5, 3, 1) if usable >= size or size == 1)
 
 
@@ -113,13 +114,25 @@ def target_voters(view: VoterView) -> list[NodeId]:
         return voters
     fit = [v for v in voters if v in view.eligible and view.conditions[v] is not Condition.DEAD]
     fit.sort(key=lambda node: (node != view.node, not view.is_healthy(node), node))
-    kept = fit[:count]
+    kept = _most_spread(view, fit, count)
     new = _candidates(view, kept, count - len(kept))
     if new and (len(kept) + len(new)) % 2 == 0 and not _replaceable(view, voters, fit):
         new.pop()  # an even number of voters tolerates no additional failure
     chosen = [*kept, *new]
     wanted = [*chosen, *_replaceable(view, voters, fit)[: count - len(chosen)]]
     return _without_crowding(view, wanted) if set(wanted) == set(voters) else wanted
+
+
+def _most_spread(view: VoterView, voters: Sequence[NodeId], count: int) -> list[NodeId]:
+    """Returns the first `count` voters, but prefers healthy ones on different machines."""
+    if len(voters) <= count:
+        return list(voters)
+    places = [_machine(view, node) for node in voters]
+    ranks = [
+        (node != view.node and not view.is_healthy(node), places[:n].count(places[n]), n)
+        for n, node in enumerate(voters)
+    ]
+    return [voters[n] for *_, n in sorted(ranks)[:count]]
 
 
 def _needs_voter_outside_home(view: VoterView, voters: Sequence[NodeId]) -> bool:

@@ -226,6 +226,18 @@ def test_voters_leave_a_machine_that_has_a_majority() -> None:
     assert machines_of_voters("aaabcd") == "aabcd"
 
 
+@pytest.mark.parametrize(("datacenter", "expected"), [("dc1", "abc"), ("dc2", "aaabc")])
+def test_five_voters_become_three_only_on_three_machines(datacenter: str, expected: str) -> None:
+    """Voters are not exchanged between datacenters, so three could stay on one machine."""
+    current = map_of(5)
+    members = {
+        node: replace(member, machine=name, datacenter=datacenter if name == "c" else "dc1")
+        for (node, member), name in zip(sorted(current.members.items()), "aaabc", strict=True)
+    }
+    view = view_of(replace(current, members=members), Configuration.of(*members))
+    assert "".join(sorted(members[node].machine for node in target_voters(view))) == expected
+
+
 def with_copies_and_outsiders(count: int, name: str, *outsiders: NodeId) -> ClusterMap:
     """The outsiders have restarted in this datacenter, and no partition is placed on them."""
     current = map_of(count)

@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from attrs import evolve
 from msgspec.structs import replace
 
 from cluster.identity import Endpoint
@@ -94,6 +95,14 @@ def test_two_hosts_with_one_name_are_a_trouble(host: str, count: int) -> None:
     runner.fake.cluster = fake_cluster(current)
     troubles = answered(runner, "CLUSTER-STATUS")["troubles"]
     assert ["have the same name and `machine`" in it for it in troubles] == [True] * count
+
+
+def test_contact_with_another_cluster_is_a_trouble() -> None:
+    runner = ClusterRunner(is_enabled=False)
+    runner.fake.cluster = cluster = fake_cluster(first_map(3))
+    control = evolve(cluster.figures.control, other_clusters=("db2 is in another cluster",))
+    cluster.figures = evolve(cluster.figures, control=control)
+    assert answered(runner, "CLUSTER-STATUS")["troubles"] == ["db2 is in another cluster"]
 
 
 def test_help_names_every_subcommand() -> None:
