@@ -29,6 +29,8 @@ class Link:
     led: set[int] = attrs.field(factory=set)
     """The groups that the peer leads. `Leaders` may still name a peer that has restarted."""
 
+    receiving_at: float = float("-inf")
+    """When bytes of an incomplete message last arrived."""
     busy_at: float = float("-inf")
     """When the peer last sent a keepalive: in a long tick, or while receiving a long message."""
 

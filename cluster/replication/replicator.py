@@ -399,10 +399,6 @@ class Replicator:
         self.state.heard_at[peer] = float("-inf")
         self.state.timers_at = self.state.now
 
-    def note_receiving(self, peer: str, at: float) -> None:
-        """Counts a part of a message as a sign of life. On a slow link the whole takes long."""
-        self.state.heard_at[peer] = at
-
     # A tick.
 
     def receive(self, link: Link, messages: Sequence[Message], now: float) -> None:
@@ -514,6 +510,8 @@ class Replicator:
         state = self.state
         for name, heard_at in state.heard_at.items():
             state.heard_at[name] = heard_at + seconds
+        for link in state.links.values():
+            link.receiving_at += seconds
         self._waits.delay(seconds)
 
     def finish(self, now: float, writes: Sequence[Write] = ()) -> TickResult:

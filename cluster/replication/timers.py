@@ -40,9 +40,23 @@ def _leave_silent_nodes(state: NodeState) -> None:
             alive = {name: state.is_alive(name) for name in group.replicas}
             if not group.quorum.reached(alive):
                 state.step_down(group, group.term)
-        elif group.leader is not None and not state.is_alive(group.leader):
+        elif group.leader is None or state.is_alive(group.leader):
+            continue
+        elif not _is_catching_up_slowly(state, group):
             state.stop_following(group)
             state.lose_leader(group)
+
+
+def _is_catching_up_slowly(state: NodeState, group: Group) -> bool:
+    """Whether a replica that is out of sync is receiving a long message from its leader.
+
+    Leaving the leader would discard that message, and so would each later attempt. A replica in
+    sync does leave, so that a majority can replace a leader whose own link is slow.
+    """
+    link = state.links.get(group.leader or "")
+    if link is None or group.follows is not None:
+        return False
+    return state.now - link.receiving_at < state.options.election_timeout_s
 
 
 def _ask_successors(state: NodeState, awaited: set[Group]) -> None:

@@ -233,14 +233,13 @@ class Connections:
     def check(self, now: float, timeout_s: float) -> None:
         """Marks peers that have been silent for the timeout, and drops former members."""
         for connection in list(self.by_node.values()):
-            receiving_at = connection.link.receiving_at
-            if receiving_at is not None and receiving_at > connection.heard_at:
-                connection.heard_at = receiving_at
-                self._replicas.core.note_receiving(connection.node, receiving_at)
+            if (receiving_at := connection.link.receiving_at) is not None:
+                connection.replication.receiving_at = receiving_at
             silence_s = now - connection.heard_at
+            is_receiving = now - connection.replication.receiving_at < _SILENCE_S
             if not self._port.is_member(connection.node, connection.link.start):
                 self.drop(connection, "the node is no longer a member", now)
-            elif connection.is_silent and silence_s > timeout_s + _SILENCE_S:
+            elif connection.is_silent and silence_s > timeout_s + _SILENCE_S and not is_receiving:
                 self.drop(connection, f"silent for {silence_s:.0f} s", now)
             elif not connection.is_silent and silence_s > timeout_s:
                 connection.is_silent = self.has_changed = True

@@ -153,8 +153,20 @@ async def test_a_follower_on_a_slow_link_gets_an_entry_that_takes_longer_than_an
         nursery.start_soon(servers.throttle, 1, 3, size // seconds)
         client = servers.connect(1)
         assert await client.ask(f"SET {KEY} {'v' * size}") == "OK"
-        await trio.sleep(seconds + 2)
+        await trio.sleep(2 * seconds + 3)  # it is sent twice
         assert await client.ask(f"CONSISTENCY ALL SET {KEY} v") == "OK"
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_leader_with_a_slow_link_is_replaced_during_a_long_entry(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined() as servers, trio.open_nursery() as nursery:
+        for follower in (2, 3):
+            nursery.start_soon(servers.throttle, 1, follower, 10_000)
+        servers.connect(1).send(f"SET {KEY} {'v' * 900_000}")
+        await trio.sleep(3)
+        assert await servers.ask(2, f"SET {KEY} v") == "OK"
         nursery.cancel_scope.cancel()
 
 
