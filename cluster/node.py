@@ -75,7 +75,7 @@ from cluster.transport.network import SocketListener, listen, listen_failure
 from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Poller
 from cluster.transport.statistics import DUPLICATE, OWN_ID, LinkView
-from cluster.transport.tls import TlsContexts, date_problem, load_tls
+from cluster.transport.tls import TlsContexts, load_tls, read_dates
 from cluster.versions import PROTOCOL_MIN
 from storage.blocking import run_in_thread
 from storage.files import FileSystem
@@ -140,7 +140,7 @@ async def open_node(
         tls = None
         if pem := options.tls:
             tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
-            if problem := date_problem(tls.server, pem.certificate):
+            if problem := read_dates(pem.certificate).problem(io.wall_ms()):
                 text = "cluster-tls-cert-file %s %s, so other nodes will refuse this one"
                 logger.warning(text, pem.certificate, problem)
         if files is None:
@@ -433,6 +433,7 @@ class ClusterNode:
             if is_due:
                 self._plane.on_deadline(now)
                 self.peers.on_deadline(now)
+                self._check_endpoint()
                 if late := [key for key, r in self._requests.items() if r.expires_at <= now]:
                     self._counts["requests_timed_out"] += len(late)
                     self._abandon(late, _TIMED_OUT)

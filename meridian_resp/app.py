@@ -485,7 +485,7 @@ async def _drain(node: Node, settings: Settings) -> None:
 def _listen(node: Node, settings: Settings, assignment: Assignment | None = None) -> None:
     """Opens all client listeners. Raises OSError, with the address in its message."""
     listeners = node.listeners
-    contexts = TlsContextSource(settings)
+    contexts = TlsContextSource(settings, node.io.wall_ms)
     passed = [assignment.listener(is_tls=True)] if assignment else []
     opened = _listen_on_ports(node, settings, contexts, passed)
     for listener in opened:

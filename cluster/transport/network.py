@@ -70,13 +70,13 @@ class SocketNetwork:
         code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         return os.strerror(code) if code else ""
 
-    def is_gone(self, address: str) -> bool:
+    def has_address(self, address: str) -> bool | None:
         try:
             with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
                 probe.bind((address, 0))
         except OSError as error:
-            return error.errno == errno.EADDRNOTAVAIL
-        return False
+            return False if error.errno == errno.EADDRNOTAVAIL else None
+        return True
 
 
 class SocketListener:

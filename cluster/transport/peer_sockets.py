@@ -92,7 +92,7 @@ class PeerSockets:
         names: the resolver. Without one, only IP addresses work.
         learns_address: the host of `identity` is a guess. The local address of the first link
             replaces it. If that is a loopback address, the first link with a non-loopback address
-            replaces it again. So does a later link if the machine has lost the address.
+            replaces it again. So does a later link while the machine lacks that address.
     """
 
     def __init__(
@@ -128,6 +128,8 @@ class PeerSockets:
         self._tls = tls
         self._learns_address = learns_address
         self._has_link_address = False
+        #: The first address other than loopback that a link has shown.
+        self._first_host = ""
         self._acceptor: Acceptor | None = None
         self._handler = handler
         self._is_closed = False
@@ -149,6 +151,7 @@ class PeerSockets:
         """Sets the endpoint for future handshakes. An empty host is learned from a link."""
         self._learns_address = not host
         self._has_link_address = False
+        self._first_host = ""
         endpoint = Endpoint(host or self.identity.endpoint.host, port)
         self.identity = evolve(self.identity, endpoint=endpoint)
 
@@ -420,7 +423,7 @@ class PeerSockets:
             return Endpoint(host, held.port)
         if host == held.host or is_loopback(host):
             return held
-        is_better = is_loopback(held.host) or self._network.is_gone(held.host)
+        is_better = is_loopback(held.host) or self._network.has_address(held.host) is False
         return Endpoint(host, held.port) if is_better else held
 
     def learn_of(self, other: Endpoint) -> None:
@@ -448,8 +451,10 @@ class PeerSockets:
         link.up_at = link.used_at = now
         self._pending.pop(link, None)
         if self._can_learn_from(link):
-            self.identity = evolve(self.identity, endpoint=self._endpoint_on(link))
-            self._has_link_address = True
+            own = self._endpoint_on(link)
+            self.identity, self._has_link_address = evolve(self.identity, endpoint=own), True
+            if not (self._first_host or own.is_loopback):
+                self._first_host = own.host
         self._wake_at(now + self._options.keepalive_s)
         dial = self._dials.get(peer.endpoint)
         if dial is not None and not link.is_outgoing:
@@ -546,6 +551,10 @@ class PeerSockets:
         if timers.due is None or now < timers.due:
             return
         timers.begin(now)
+        own, first = self.identity.endpoint, self._first_host
+        if first and first != own.host and self._network.has_address(first):
+            # While an interface was down, a link has used another one, which peers may not reach.
+            self.identity = evolve(self.identity, endpoint=Endpoint(first, own.port))
         if self._acceptor is not None:
             self._acceptor.resume()
         for link in self._all_links():

@@ -62,8 +62,8 @@ class Network(Protocol):
     def dial_failure(self, connection: Connection) -> str:
         """Returns why a connection attempt failed; empty if it succeeded."""
 
-    def is_gone(self, address: str) -> bool:
-        """Returns whether this machine certainly does not have an IP address."""
+    def has_address(self, address: str) -> bool | None:
+        """Returns whether this machine has an IP address; None if that is unknown."""
 
 
 class Names(Protocol):

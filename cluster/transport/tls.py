@@ -7,16 +7,21 @@ sets `failure` and raises nothing.
 
 from __future__ import annotations
 
+import base64
 import contextlib
+import math
 import re
 import ssl
+from datetime import datetime
 from pathlib import Path
 from typing import Final
 
 from attrs import frozen
 
 _READ_BYTES: Final = 1 << 16
-_CERTIFICATE: Final = re.compile(b"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.S)
+_CERTIFICATE: Final = re.compile(b"-----BEGIN CERTIFICATE-----(.*?)-----END", re.S)
+#: The field `validity` in DER: the first sequence of two times.
+_VALIDITY: Final = re.compile(rb"\x30[\x1e\x20\x22]" + rb"(\x17\x0d\d{12}Z|\x18\x0f\d{14}Z)" * 2)
 
 
 @frozen
@@ -28,6 +33,20 @@ class TlsContexts:
 
     def start(self, *, is_outgoing: bool) -> TlsSession:
         return TlsSession(self.client if is_outgoing else self.server)
+
+
+@frozen
+class CertificateDates:
+    """The Unix times between which a certificate is valid."""
+
+    first_s: float
+    last_s: float
+
+    def problem(self, now_ms: int) -> str:
+        """Returns "has expired", "is not yet valid" or nothing."""
+        if now_ms / 1000 < self.first_s:
+            return "is not yet valid"
+        return "has expired" if now_ms / 1000 > self.last_s else ""
 
 
 def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
@@ -60,22 +79,23 @@ def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
     return TlsContexts(*contexts)
 
 
-def date_problem(server: ssl.SSLContext, certificate: str) -> str:
-    """Returns "has expired", "is not yet valid" or nothing, for a server's certificate file.
+def read_dates(certificate: str) -> CertificateDates:
+    """Reads the first certificate of a PEM file, which `ssl` has accepted. Raises OSError.
 
-    Python cannot read the dates of a certificate, so a client that trusts it starts a handshake.
-    The rest of the chain is not checked, because clients may have newer copies of it.
+    `ssl` does not show the dates of its own certificates. If none are found, there are no limits.
     """
-    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.check_hostname = False
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    with contextlib.suppress(OSError, ValueError):  # without trust, the dates are not checked
-        if first := _CERTIFICATE.search(Path(certificate).read_bytes()):
-            client.load_verify_locations(cadata=first[0].decode())
-    asking, answering = TlsSession(client), TlsSession(server)
-    answering.receive(asking.take())
-    asking.receive(answering.take())
-    return next((it for it in ("has expired", "is not yet valid") if it in asking.failure), "")
+    with contextlib.suppress(ValueError):
+        first = _CERTIFICATE.search(Path(certificate).read_bytes())
+        if found := first and _VALIDITY.search(base64.b64decode(first[1])):
+            return CertificateDates(*map(_unix_s, found.groups()))
+    return CertificateDates(-math.inf, math.inf)
+
+
+def _unix_s(time: bytes) -> float:
+    """Decodes a UTCTime or GeneralizedTime with its tag (RFC 5280, section 4.1.2.5)."""
+    digits = time[2:].decode()
+    century = "" if time[0] == 0x18 else "19" if digits >= "50" else "20"
+    return datetime.strptime(century + digits, "%Y%m%d%H%M%S%z").timestamp()
 
 
 class TlsSession:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import ssl
+from collections.abc import Callable
 from typing import Final
 
-from cluster.transport.tls import date_problem
+from cluster.transport.tls import CertificateDates, read_dates
 from meridian_resp.config.choices import ClientCertificates
 from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.config.settings import Settings
@@ -39,10 +40,11 @@ class TlsContextSource:
         OSError: see `load_context`.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, wall_ms: Callable[[], int]) -> None:
         self._settings = settings
+        self._wall_ms = wall_ms
         self._context: ssl.SSLContext | None = None
-        self._has_valid_dates = False
+        self._dates: CertificateDates | None = None
         if settings.tls_port:
             self._load()
         for name in _OPTIONS:
@@ -66,15 +68,16 @@ class TlsContextSource:
             ) from None
 
     def _load(self) -> None:
-        """Wrong dates are only a warning, as some clients ignore them, unless they are new."""
+        """Some clients ignore wrong dates, so they are refused only in place of valid ones."""
         context = load_context(self._settings)
         path = self._settings.located(self._settings.tls_cert_file)
-        if problem := date_problem(context, path):
+        dates, now_ms = read_dates(path), self._wall_ms()
+        if problem := dates.problem(now_ms):
             text = f"tls-cert-file {path} {problem}"
-            if self._has_valid_dates:
+            if self._dates is not None and not self._dates.problem(now_ms):
                 raise OSError(text)
             logger.warning("%s, so clients that check it cannot connect", text)
-        self._context, self._has_valid_dates = context, not problem
+        self._context, self._dates = context, dates
 
 
 def load_context(settings: Settings) -> ssl.SSLContext:

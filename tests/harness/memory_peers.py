@@ -163,8 +163,8 @@ class NodeNetwork:
         assert isinstance(connection, PeerEnd), "dialled by another network"
         return connection.failure
 
-    def is_gone(self, address: str) -> bool:
-        return address in self._network.gone
+    def has_address(self, address: str) -> bool:
+        return address not in self._network.gone
 
 
 def identity_of(seed: int, **changes: object) -> PeerIdentity:

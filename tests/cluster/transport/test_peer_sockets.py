@@ -370,15 +370,30 @@ def test_a_node_learns_its_address_from_its_first_link(is_dialling: bool) -> Non
     group.run()
     assert node.peers.identity.endpoint.host == "10.9.9.9"
 
-    group.network.gone.add("10.9.9.9")
-    assert node.peers.send(group.add().endpoint, ClaimsRequest(3))
-    group.run()
-    assert node.peers.identity.endpoint == group.nodes[-1].links[0].endpoint == node.endpoint
+
+def test_a_node_announces_another_address_only_while_the_first_one_is_gone() -> None:
+    group = PeerGroup(3)
+    node = group.add(guess="127.0.0.1")
+
+    def announced_to(other: int, host: str) -> str:
+        assert node.peers.send(group.nodes[other].endpoint, ClaimsRequest(1))
+        ends_of(group, node.endpoint.host)[-1].host = host
+        group.run()
+        return group.nodes[other].links[0].endpoint.host
+
+    assert announced_to(0, "10.1.0.1") == announced_to(1, "10.2.0.1") == "10.1.0.1"
+    group.network.gone.add("10.1.0.1")
+    assert announced_to(2, "10.2.0.1") == "10.2.0.1"
+    for expected in ("10.2.0.1", "10.1.0.1"):
+        group.now_s = node.peers.deadline()
+        node.peers.on_deadline(group.now_s)
+        assert node.peers.identity.endpoint.host == expected
+        group.network.gone.clear()
 
 
 def test_only_an_address_that_the_machine_lacks_is_gone() -> None:
     network = SocketNetwork()
-    assert network.is_gone("192.0.2.1") and not network.is_gone("127.0.0.1")
+    assert network.has_address("127.0.0.1") and network.has_address("198.51.100.77") is False
 
 
 def test_a_link_shows_when_a_part_of_a_message_has_arrived() -> None:

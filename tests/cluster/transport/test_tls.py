@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster.transport.messages import ClaimsRequest, GroupMessages
-from cluster.transport.tls import TlsSession, load_tls
+from cluster.transport.tls import TlsSession, load_tls, read_dates
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.memory_peers import PeerGroup
 
@@ -23,6 +23,20 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 def strangers(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     """An authority that the cluster does not know."""
     return Authority(tmp_path_factory.mktemp("strangers"))
+
+
+@pytest.mark.parametrize("days", [2, 36_500])
+def test_the_dates_are_those_of_the_first_certificate(authority: Authority, days: int) -> None:
+    """Dates after 2049 have another encoding."""
+    path = Path(authority.sign("dated", days=days).certificate)
+    expired = Path(authority.sign("expired", days=-1).certificate)
+    path.write_text(path.read_text() + expired.read_text())
+    dates = read_dates(str(path))
+    assert dates.first_s == pytest.approx(path.stat().st_mtime, abs=600)
+    assert dates.last_s - dates.first_s == pytest.approx(days * 86_400, abs=2)
+    times_s = dates.first_s - 1, dates.first_s, dates.last_s + 1
+    problems = [dates.problem(int(time_s * 1000)) for time_s in times_s]
+    assert problems == ["is not yet valid", "", "has expired"]
 
 
 def shake(client: TlsSession, server: TlsSession) -> None:

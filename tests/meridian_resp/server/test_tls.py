@@ -10,8 +10,9 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from cluster.transport.tls import TlsSession, load_tls
+from cluster.transport.tls import TlsSession, load_tls, read_dates
 from compat_tests.ports import free_port
+from meridian_resp.config.settings import Settings
 from meridian_resp.server.io import listen_tcp
 from meridian_resp.server.tls import (
     HANDSHAKE_TIMEOUT_S,
@@ -19,6 +20,7 @@ from meridian_resp.server.tls import (
     TlsConnection,
     TlsListener,
 )
+from meridian_resp.server.tls_contexts import TlsContextSource
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority, Credentials
 
 pytestmark = pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
@@ -27,6 +29,19 @@ pytestmark = pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Credentials:
     return Authority(tmp_path_factory.mktemp("certificates")).sign("both")
+
+
+def test_options_can_be_changed_after_the_certificate_has_expired(files: Credentials) -> None:
+    settings = Settings(
+        tls_port=1, tls_cert_file=files.certificate, tls_key_file=files.key,
+        tls_ca_cert_file=files.authority,
+    )  # fmt: skip
+    dates = read_dates(files.certificate)
+    now_s = dates.first_s
+    source = TlsContextSource(settings, lambda: int(now_s * 1000))
+    now_s = dates.last_s + 1
+    settings.change([(b"tls-auth-clients", b"no")])
+    assert source.current().verify_mode == ssl.CERT_NONE
 
 
 class Port:
