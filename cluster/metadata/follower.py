@@ -71,6 +71,8 @@ class MapFollower:
         self._sources: dict[NodeId, EpochSeen] = {}
         self._fetch: _Fetch | None = None
         self._fetch_at: float | None = None
+        #: Grows with each timeout, because a large map takes long on a slow link.
+        self._timeout_s = options.map_request_timeout_s
         self._saving: ClusterMap | None = None
 
     @property
@@ -129,7 +131,7 @@ class MapFollower:
         fetch, base = self._fetch, self.newest
         if fetch is None or (fetch.source.node, fetch.token) != (node, reply.token):
             return False
-        self._fetch = None
+        self._fetch, self._timeout_s = None, self._options.map_request_timeout_s
         try:
             newer = self._checked_map(reply, base.cluster if base else fetch.source.cluster)
         except DeltaMismatch:
@@ -158,6 +160,7 @@ class MapFollower:
 
     def on_deadline(self, now: float) -> None:
         if self._fetch is not None and now >= self._fetch.expires_at:
+            self._timeout_s = min(2 * self._timeout_s, self._options.map_request_timeout_max_s)
             self.skip_source(self._fetch.source.node, now)
         self._fetch_if_due(now)
 
@@ -175,7 +178,7 @@ class MapFollower:
     def _request(self, source: EpochSeen, known_epoch: int, now: float) -> None:
         assert source.cluster is not None
         token = self._rng.getrandbits(_TOKEN_BITS)
-        self._fetch = _Fetch(source, token, now + self._options.map_request_timeout_s)
+        self._fetch = _Fetch(source, token, now + self._timeout_s)
         self._send(source.node, MapRequest(source.cluster, known_epoch, token), source.endpoint)
 
     def _checked_map(self, reply: MapReply, cluster: ClusterId | None) -> ClusterMap | None:

@@ -31,6 +31,7 @@ class MetadataOptions:
         proposal_pause_s: pause after all possible leaders have declined a proposal.
         result_wait_s: how long an answer waits for the map that contains the change.
         map_request_timeout_s: after this long, the map is requested from another node.
+        map_request_timeout_max_s: each such timeout doubles the next one, up to this limit.
         map_sources_max: how many nodes with a newer map are remembered.
         log_wait_s: how long a voter or learner waits for its log before it fetches a map.
         duties_interval_s: interval between the leader's checks of members and voters.
@@ -50,6 +51,7 @@ class MetadataOptions:
     proposal_pause_s: float = 0.1
     result_wait_s: float = 1.0
     map_request_timeout_s: float = 2.0
+    map_request_timeout_max_s: float = 32.0
     map_sources_max: int = 16
     log_wait_s: float = 2.0
     duties_interval_s: float = 1.0
@@ -70,6 +72,7 @@ class MetadataOptions:
             "proposal_pause_s",
             "result_wait_s",
             "map_request_timeout_s",
+            "map_request_timeout_max_s",
             "map_sources_max",
             "duties_interval_s",
             "admissions_max",

@@ -9,11 +9,13 @@ from cluster.raft.progress import Progress, ProgressState
 from cluster.raft.state import GroupState
 
 
-def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> bool:
+def send_append(
+    state: GroupState, node: NodeId, *, is_empty_allowed: bool, is_repeated: bool = False
+) -> bool:
     """Sends the next entries, if flow control allows; returns whether a message was sent.
 
     An empty message is sent to announce a new commit index, or if the caller wants to detect lost
-    messages.
+    messages. A repeated probe has no entries, because the first one may be queued on a slow link.
     """
     progress = state.progress[node]
     if progress.is_paused:
@@ -36,7 +38,7 @@ def send_append(state: GroupState, node: NodeId, *, is_empty_allowed: bool) -> b
             term=state.term,
             previous_index=previous,
             previous_term=previous_term,
-            entries=entries,
+            entries=() if is_repeated else entries,
             commit=log.commit,
         )
     )
@@ -90,7 +92,8 @@ def resume(state: GroupState, node: NodeId) -> None:
         if state.now - progress.snapshot_sent_at < state.options.snapshot_timeout_s:
             return
         progress.fail_snapshot()
+    is_repeated = progress.is_probe_sent
     progress.resume()
     if progress.match < state.log.last_index or progress.state is ProgressState.PROBE:
         # Even an empty message is useful: its reply shows whether earlier ones were lost.
-        send_append(state, node, is_empty_allowed=True)
+        send_append(state, node, is_empty_allowed=True, is_repeated=is_repeated)

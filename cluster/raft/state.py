@@ -57,6 +57,8 @@ class GroupState:
     uncommitted_bytes: int = 0
     """Size of the entries that this leader has appended but not returned as committed."""
     messages: list[Message] = attrs.field(factory=list)
+    #: How many terms this node has entered since it last heard from a leader.
+    leaderless_terms: int = 0
     messages_after_save: list[Message] = attrs.field(factory=list)
     accepted: list[Accepted] = attrs.field(factory=list)
     refused: list[Refused] = attrs.field(factory=list)
@@ -90,6 +92,7 @@ class GroupState:
         assert term >= self.term, (term, self.term)
         if term > self.term:
             self.term, self.vote = term, None
+            self.leaderless_terms += 1
         if self.role is not Role.FOLLOWER or leader is not None:
             self.restart_election_timer()
         self._leave_role(Role.FOLLOWER)
@@ -106,6 +109,7 @@ class GroupState:
         """Starts a new term and votes for itself (Raft paper §5.2)."""
         assert self.role is not Role.LEADER
         self.term, self.vote = self.term + 1, self.node
+        self.leaderless_terms += 1
         self._leave_role(Role.CANDIDATE)
         self.leader = None
         self.restart_election_timer()
@@ -113,7 +117,7 @@ class GroupState:
     def become_leader(self) -> None:
         assert self.role is Role.CANDIDATE
         self._leave_role(Role.LEADER)
-        self.leader = self.node
+        self.leader, self.leaderless_terms = self.node, 0
         self.configure_progress()
         self.check_quorum_at = self.now + self.options.election_timeout_s
         self.timer = self.now + self.options.heartbeat_interval_s
@@ -128,13 +132,19 @@ class GroupState:
         self.role = role
 
     def restart_election_timer(self) -> None:
-        """Draws a new random timeout, so that split votes do not repeat (Raft paper §5.2)."""
-        timeout = self.options.election_timeout_s
+        """Draws a new random timeout, so that split votes do not repeat (Raft paper §5.2).
+
+        An election needs two fsyncs in a row. For slow disks, each term without a leader doubles
+        the timeout, up to eight times its length.
+        """
+        failed_terms = min(max(self.leaderless_terms - 1, 0), 3)
+        timeout = self.options.election_timeout_s * 2**failed_terms
         self.timer = self.now + timeout * (1.0 + self.random.random())
 
     def hear_leader(self) -> None:
         """Resets the election timer and extends the leader's lease."""
         self.lease_until = self.now + self.options.election_timeout_s
+        self.leaderless_terms = 0
         self.restart_election_timer()
 
     def configure_progress(self) -> None:

@@ -106,6 +106,16 @@ def append(previous: int, data: bytes) -> RaftMessage:
     return RaftMessage(CLUSTER, request)
 
 
+def test_a_map_that_always_arrives_late_is_awaited_longer() -> None:
+    node = follower()
+    for _ in range(3):
+        token = node.see(N2, 9)[N2].token
+        node.wait(5.0)
+        node.receive(MapReply(CLUSTER, None, LATER, token=token))
+    node.sync()
+    assert node.log.map == LATER
+
+
 def test_a_restart_after_any_write_restores_the_published_map() -> None:
     node = Node(voters=1)
     for step in range(1, 20):

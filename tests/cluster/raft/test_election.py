@@ -39,6 +39,17 @@ def test_a_lost_election_ends_at_once() -> None:
     assert (member.group.role, member.group.term) == (Role.FOLLOWER, 1)
 
 
+def test_the_timeout_grows_with_each_term_without_a_leader() -> None:
+    """Otherwise no election would end if two fsyncs take longer than the timeout."""
+    member = LoneMember()
+    for factor in (1, 1, 2, 4, 8, 8):
+        timeout_s = member.group.deadline() - member.now
+        assert factor <= timeout_s / PLAIN.election_timeout_s <= 2 * factor
+        member.wait(timeout_s)
+    member.tell(member.heartbeat(member.group.term))
+    assert member.group.deadline() - member.now <= 2 * PLAIN.election_timeout_s
+
+
 def test_a_pre_vote_changes_no_state() -> None:
     member = LoneMember(terms=(1, 2), options=PRE_VOTE)
     before = (member.hard_state, member.group.deadline())
