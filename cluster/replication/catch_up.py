@@ -34,6 +34,8 @@ _GROWTH_PER_READ = 16 << 10
 _READS_MAX = 64
 #: A part for another datacenter gets one more read for each such time since the last part.
 _WAIT_PER_READ_S = 0.004
+#: After a late answer to a probe, this many repetitions are left out.
+_SLOW_RETRIES = 8
 
 # The leader's side.
 
@@ -73,7 +75,11 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
     if group is None or group.role is not Role.LEADER or group.term != match.term:
         return
     if link.probes.get(match.group) != match.tick:
+        if link.probes.get(match.group):
+            # The peer needs longer than `retry_s`, so further probes would outdate every answer.
+            link.probed_at[match.group] = state.now + _SLOW_RETRIES * state.options.retry_s
         return  # the answer to an earlier probe
+    link.probed_at[match.group] = min(link.probed_at.get(match.group, state.now), state.now)
     if match.is_blocked:
         link.blocked.add(match.group)
     else:
@@ -191,7 +197,9 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         return  # the leader repeats its probe
     state.append_received()
     if probe.term < group.term:
-        link.messages.append(LaterTerm(group.number, group.term))
+        # A candidate's request follows its fsync. Without that, the leader would campaign too.
+        if group.role is not Role.CANDIDATE or state.name in group.votes:
+            link.messages.append(LaterTerm(group.number, group.term))
         return
     if probe.term == group.term and group.role is Role.LEADER:
         return  # impossible: a term has one leader
@@ -200,7 +208,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
     if group.leader != link.peer or probe.term > group.term:
         state.step_down(group, probe.term)
         group.leader = link.peer
-        group.was_in_sync = False
+        group.was_in_sync, group.unanswered_campaigns = False, 0
         state.learn_leader(group.number, group.term, link.peer)
         state.leaderless.pop(group, None)
     # A leader probes only replicas that are out of sync, so `out_of_sync` need not be sent.

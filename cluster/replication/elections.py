@@ -30,10 +30,15 @@ _TERMS_SKIPPED_MIN = 1 << 14
 #: Terms have 31 bits, and a larger one makes the manifest unreadable. A group skips terms in each
 #: election until it has changed its voters, so the jumps end here, after 16,000 or more.
 _JUMPS_END = 1 << 30
+#: How many election timeouts a node waits for the fsync of its own vote.
+_SAVE_TIMEOUTS = 10
+_DOUBLINGS_MAX = 3
+_HAND_BACK_DELAY_MAX_S = 160.0
 
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
     """Starts an election. A leadership transfer skips the pre-vote."""
+    group.voted_at = None
     if not _may_campaign(state, group):
         state.leaderless.pop(group, None)
         return
@@ -41,6 +46,8 @@ def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> N
         _stand(state, group, is_hand_over=True)
         return
     options = state.options
+    if group.role is Role.CANDIDATE:
+        group.unanswered_campaigns += 1
     delay = options.campaign_interval_s * (2 + len(group.replicas) * state.random.random())
     state.leaderless[group] = state.now + delay
     group.role, group.votes = Role.PRE_CANDIDATE, {}
@@ -109,9 +116,9 @@ def _inherited_term(state: NodeState, group: Group) -> int:
 
 
 def _wait_for_votes(state: NodeState, group: Group) -> None:
-    """Schedules the next campaign one election timeout from now."""
-    timeout = state.options.election_timeout_s
-    state.leaderless[group] = state.now + timeout * (1 + state.random.random())
+    """Notes that this node has voted, and postpones its next campaign until `_restart_wait`."""
+    group.voted_at = state.now
+    state.leaderless[group] = state.now + _SAVE_TIMEOUTS * state.options.election_timeout_s
 
 
 def _ask(
@@ -155,6 +162,11 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
         state.drop_link(group, link)
         link.messages.append(Release(group.number, group.term))
         return
+    is_longer = (request.last_term, request.last) > group.end
+    if request.is_pre_vote and group.voted_at is not None and not is_longer:
+        # The election may still wait for fsyncs. An answer would let the peer begin the next one,
+        # and on slow disks none would ever end.
+        return
     if request.term < group.term or (request.is_pre_vote and request.term == group.term):
         link.messages.append(LaterTerm(group.number, group.term))
         return
@@ -167,6 +179,8 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
         is_granted = False  # the candidate has a remainder, and this node will get a better copy
     if request.is_void and not group.is_void and group.log.last_term:
         is_granted = False  # the former home may have had higher terms than the failover
+    if request.is_hand_over and not is_granted:
+        _delay_hand_backs(state, link)
     if request.is_pre_vote:
         if is_granted:
             if group.role is Role.PRE_CANDIDATE and _outranks(state, group, link.peer, request):
@@ -183,6 +197,20 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
         vote = Vote(group.number, group.term, False, _is_marked(group, request))
         state.send_after_save(link, vote)
         _wait_for_votes(state, group)
+
+
+def _delay_hand_backs(state: NodeState, link: Link) -> None:
+    """Acts on a successor that has campaigned so late that the leader had resumed writing.
+
+    Its disk is probably slow. Each attempt stops the writes for seconds, so they become rarer.
+    """
+    if state.now >= link.hand_back_at:
+        is_repeated = state.now < link.hand_back_at + _HAND_BACK_DELAY_MAX_S
+        delay_s = link.hand_back_delay_s if is_repeated else 0
+        link.hand_back_delay_s = min(
+            2 * max(delay_s, state.options.hand_back_after_s), _HAND_BACK_DELAY_MAX_S
+        )
+        link.hand_back_at = state.now + link.hand_back_delay_s
 
 
 def may_follow(state: NodeState, group: Group, probe: Probe) -> bool:
@@ -327,7 +355,7 @@ def _may_be_abandoned(state: NodeState, group: Group) -> bool:
 def _lead(state: NodeState, group: Group) -> None:
     """Becomes leader. Commands run once the first entry of this term is committed."""
     group.role, group.leader, group.votes = Role.LEADER, state.name, {}
-    group.is_released = False
+    group.is_released, group.voted_at, group.unanswered_campaigns = False, None, 0
     state.set_contradicted(group, False)
     state.end_recovery(group)
     state.leaderless.pop(group, None)
@@ -402,7 +430,25 @@ def take_leaderships(state: NodeState, link: Link, message: Leaderships) -> None
 def send_withheld(state: NodeState, messages: list[tuple[Link | None, Message]]) -> None:
     """Sends the messages whose journal records are now durable."""
     for link, message in messages:
+        if isinstance(message, Vote):
+            _restart_wait(state, message)
         if link is not None:
             link.messages.append(message)
         elif isinstance(message, Vote):
             take_vote(state, state.name, message)
+
+
+def _restart_wait(state: NodeState, vote: Vote) -> None:
+    """Starts the election timeout when this node's vote is durable.
+
+    The other voters need an fsync too. So the time of this one is added, and a candidate waits
+    longer after each timeout.
+    """
+    group = state.groups.get(vote.group)
+    if group is None or group.term != vote.term or group.voted_at is None:
+        return
+    doublings = group.unanswered_campaigns if group.role is Role.CANDIDATE else 0
+    timeout_s = state.options.election_timeout_s
+    saves_s = min(2 * (state.now - group.voted_at), _SAVE_TIMEOUTS * timeout_s)
+    wait_s = timeout_s * 2 ** min(doublings, _DOUBLINGS_MAX) * (1 + state.random.random())
+    state.leaderless[group] = state.now + saves_s + wait_s

@@ -59,6 +59,10 @@ class Group:
     """Leader of `term`, as far as it is known."""
     votes: dict[str, bool] = attrs.field(factory=dict)
     """Votes for this candidate; True if the voter is recovering."""
+    voted_at: float | None = None
+    """When this node has voted, as long as it waits for the result of that election."""
+    unanswered_campaigns: int = 0
+    """How often this node has timed out as a candidate since it last knew a leader."""
     was_in_sync: bool = True
     """The log was in sync with the last known leader, so this replica is a good successor."""
 

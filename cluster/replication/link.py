@@ -29,6 +29,10 @@ class Link:
     led: set[int] = attrs.field(factory=set)
     """The groups that the peer leads. `Leaders` may still name a peer that has restarted."""
 
+    hand_back_at: float = float("-inf")
+    """Until then the peer gets no leaderships back, because it was too slow to take one."""
+    hand_back_delay_s: float = 0.0
+
     receiving_at: float = float("-inf")
     """When bytes of an incomplete message last arrived."""
     busy_at: float = float("-inf")

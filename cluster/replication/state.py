@@ -444,7 +444,7 @@ class NodeState:
             rank += len(group.replicas)
         interval = self.options.campaign_interval_s
         self.leaderless[group] = self.now + rank * interval * (1 + self.random.random() / 4)
-        group.leader = None
+        group.leader = group.voted_at = None
         self.needing.pop(group, None)
         self.timers_at = min(self.timers_at, self.leaderless[group])
         self.review()

@@ -91,7 +91,9 @@ def _hand_back(state: NodeState) -> None:
         elif now >= group.in_sync_at + options.hand_back_after_s and group.is_settled:
             successors = group.members[:1]
             preferred = state.links.get(successors[0])
-            if preferred is None or not preferred.awaits_snapshot.isdisjoint(preferred.probes):
+            if preferred is None or now < preferred.hand_back_at:
+                continue
+            if not preferred.awaits_snapshot.isdisjoint(preferred.probes):
                 # The preferred leader still awaits snapshots, which keep its disk busy. An
                 # election needs fsyncs on that disk, and requests would wait for them.
                 continue

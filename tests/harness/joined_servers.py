@@ -7,8 +7,9 @@ plane: the test writes the map.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -21,7 +22,8 @@ from cluster.identity import Endpoint
 from cluster.metadata.commands import ChangeLibraries
 from cluster.metadata.libraries import change_libraries
 from cluster.metadata.values import ClusterMap
-from cluster.slots import slot_of
+from cluster.replication.messages import JournalRecord
+from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from cluster.transport.messages import PeerMessage, decode_message, encode_message
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.server.cluster_serving import ClusterParts, ClusterServing
@@ -58,6 +60,18 @@ def replicated_map(count: int = 3, replicas: int = 3) -> ClusterMap:
         nodes = tuple(node_id((number - 1 + step) % replicas + 1) for step in range(replicas))
         partitions[number] = replace(partition, placements=(("dc1", nodes),), voters=nodes)
     return replace(plain, replicas=replicas, partitions=partitions)
+
+
+def with_partitions(current: ClusterMap, count: int) -> ClusterMap:
+    """Divides the slots evenly, and uses the placements of the three partitions in turn."""
+    if count == len(current.partitions):
+        return current
+    partitions = {}
+    for number in range(count):
+        slots = f"{number * SLOT_COUNT // count}-{(number + 1) * SLOT_COUNT // count - 1}"
+        model = current.partitions[number % 3 + 1]
+        partitions[number] = replace(model, number=number, slots=SlotSet.parse(slots))
+    return replace(current, partitions=partitions)
 
 
 class Client:
@@ -138,6 +152,24 @@ class _Port(FakeCluster):
     def __init__(self, server: JoinedServer) -> None:
         super().__init__(server.number)
         self._server = server
+        self.unsaved: list[Callable[[], None]] = []
+        self.journal_wakeup = Wakeup()
+
+    def save_groups(self, records: Sequence[JournalRecord], on_saved: Callable[[], None]) -> None:
+        self.unsaved.append(partial(super().save_groups, records, on_saved))
+        if self._server.number in self._server.servers.journal_fsync_s:
+            self.journal_wakeup.ring()
+        else:
+            self.unsaved.pop()()
+
+    async def write_journal(self) -> None:
+        """One fsync covers all saves that were waiting when it began."""
+        while True:
+            await self.journal_wakeup.wait()
+            saves, self.unsaved = self.unsaved, []
+            await trio.sleep(self._server.servers.journal_fsync_s[self._server.number])
+            for save in saves:
+                save()
 
     def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
         source, servers = self._server, self._server.servers
@@ -208,6 +240,7 @@ class JoinedServer(SimulatedServer):
         with self.scope:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.engine.run)
+                nursery.start_soon(self.cluster.write_journal)
                 self.open_node()
                 self.node.context.random.seed(self.number)
                 with self.node_scope:
@@ -220,6 +253,7 @@ class JoinedServers:
     Attributes:
         held, delayed: (sender, receiver) pairs whose messages wait. `heal` clears the former.
         latency: returns how long the next messages are under way.
+        journal_fsync_s: by server; those of the others take no time.
     """
 
     def __init__(self, start_task: Callable[..., Any], options: Mapping[str, Any]) -> None:
@@ -231,6 +265,7 @@ class JoinedServers:
         self.held: set[tuple[int, int]] = set()
         self.delayed: set[tuple[int, int]] = set()
         self.latency: Callable[[], float] | None = None
+        self.journal_fsync_s: dict[int, float] = {}
         self.wakeup = Wakeup()
         self._disks: dict[int, _Disk] = {}
 
@@ -388,7 +423,7 @@ class JoinedServers:
 
 @asynccontextmanager
 async def joined(
-    count: int = 3, *, replicas: int = 3, **options: Any
+    count: int = 3, *, replicas: int = 3, partitions: int = 3, **options: Any
 ) -> AsyncIterator[JoinedServers]:
     """Runs servers with `replicated_map`."""
     clock = trio.lowlevel.current_clock()
@@ -398,7 +433,7 @@ async def joined(
         nursery.start_soon(servers.deliver)
         for number in range(1, count + 1):
             await servers.start(number)
-        servers.set_map(replicated_map(count, replicas))
+        servers.set_map(with_partitions(replicated_map(count, replicas), partitions))
         await servers.settle()
         yield servers
         nursery.cancel_scope.cancel()
