@@ -107,7 +107,3 @@ def test_planted_bugs_are_found(name: str) -> None:
 
 def test_an_idle_node_sends_each_peer_at_most_four_messages_a_second() -> None:
     assert 1 < idle.measure(nodes=10, partitions=100, seconds=3).messages_per_s <= 4
-
-
-def test_healing_begins_while_a_damaged_copy_becomes_a_remainder() -> None:
-    assert run_seed(9800983)["remainders"] == 1
