@@ -93,6 +93,7 @@ class MapFollower:
                 if change.before.epoch >= self.epoch:
                     self._deltas.note(change.before, change.after, change.proposal)
             self.map, self._map_bytes = newer, 0
+            self._timeout_s = self._options.map_request_timeout_s
 
     def clear(self) -> None:
         """Drops the map, also one that is being saved."""

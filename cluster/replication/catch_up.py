@@ -79,7 +79,7 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
             # The peer needs longer than `retry_s`, so further probes would outdate every answer.
             link.probed_at[match.group] = state.now + _SLOW_RETRIES * state.options.retry_s
         return  # the answer to an earlier probe
-    link.probed_at[match.group] = min(link.probed_at.get(match.group, state.now), state.now)
+    _end_slow_wait(state, link, match.group)
     if match.is_blocked:
         link.blocked.add(match.group)
     else:
@@ -93,6 +93,11 @@ def take_match(state: NodeState, link: Link, match: Match) -> None:
     if not link.tails:
         link.tail_offset, link.tail_at = state.store.appended_offset, state.now
     link.tails[match.group] = match.index + 1
+
+
+def _end_slow_wait(state: NodeState, link: Link, number: int) -> None:
+    if link.probed_at.get(number, state.now) > state.now:
+        link.probed_at[number] = state.now
 
 
 def send_tails(state: NodeState, link: Link) -> None:
@@ -178,6 +183,7 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
     group = state.groups.get(number)
     if group is not None and group.term == term and group.is_sent_to(link):
         state.drop_link(group, link)
+        _end_slow_wait(state, link, number)
         if number in link.awaits_snapshot:
             link.probed_at.pop(number, None)  # the peer has installed its snapshot
         link.start_probe(number)

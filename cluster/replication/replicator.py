@@ -365,7 +365,8 @@ class Replicator:
             if peer in group.members:
                 link.start_probe(group.number)
         for group in state.leaderless:
-            if group.role is Role.PRE_CANDIDATE and peer in group.replicas:
+            has_asked = group.role is Role.CANDIDATE and state.name in group.votes
+            if (has_asked or group.role is Role.PRE_CANDIDATE) and peer in group.replicas:
                 state.lose_leader(group)  # campaign again, the preferred leader first
                 state.timers_at = now
         return link

@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
+from cluster.raft import Role
 from cluster.replication.messages import (
     LaterTerm,
     Match,
@@ -33,6 +34,17 @@ def test_increments_of_an_isolated_leader_are_lost() -> None:
     assert script.is_healed()
     assert script.values() == [{b"n": b"10"}] * 3
     assert all(operation.end is None for operation in lost)
+
+
+def test_a_candidate_campaigns_again_when_its_voter_has_restarted() -> None:
+    script = Script()
+    script.elect("A")
+    script.stop("A")
+    assert script.run_ticks(until=lambda: script.group("B").role is Role.CANDIDATE)
+    script.stop("C")
+    script.run_ticks(seconds=0.05)
+    script.start("C")
+    assert script.run_ticks(until=lambda: bool(script.leader()), seconds=0.2)
 
 
 def test_a_read_of_an_uncommitted_write_is_not_answered() -> None:

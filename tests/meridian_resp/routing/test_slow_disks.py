@@ -16,14 +16,18 @@ def count_served(servers: JoinedServers) -> int:
     return sum(len(server.serving.replicas.served) for server in servers.running.values())
 
 
-@pytest.mark.parametrize("fsync_s", [{2: 3.0}, {2: 1.0, 3: 1.1}, {2: 2.5, 3: 2.6}], ids=str)
+@pytest.mark.parametrize(
+    ("fsync_s", "within_s"),
+    [({2: 3.0}, 12), ({3: 3.0}, 24), ({2: 1.0, 3: 1.1}, 4), ({2: 2.5, 3: 2.6}, 10)],
+    ids=str,
+)
 async def test_after_the_loss_of_a_node(
-    autojump_clock: MockClock, fsync_s: dict[int, float]
+    autojump_clock: MockClock, fsync_s: dict[int, float], within_s: int
 ) -> None:
     async with joined(partitions=PARTITIONS) as servers:
         servers.journal_fsync_s = fsync_s
         servers.kill(1)
-        await trio.sleep(4 * fsync_s[2])
+        await trio.sleep(within_s)
         assert count_served(servers) == PARTITIONS
 
 
@@ -62,3 +66,18 @@ async def test_a_preferred_leader_that_is_too_slow_to_take_over_is_asked_rarely(
         servers.journal_fsync_s = {2: 0}
         await trio.sleep(60)
         await servers.settle()
+
+
+async def test_a_replica_catches_up_although_each_answer_arrives_after_the_next_probe(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined() as servers:
+        servers.kill(3)
+        assert await servers.ask(1, f"SET {KEYS[1]} v") == "OK"
+        servers.journal_fsync_s = {3: 1.2}
+        await servers.start(3)
+        state = servers[3].serving.replicas.core.state
+        for _ in range(40):
+            state.save(state.groups[2])  # as in the elections of other partitions
+            await trio.sleep(0.2)
+        assert 1 not in servers[1].node.replication().degraded
