@@ -64,8 +64,6 @@ def replicated_map(count: int = 3, replicas: int = 3) -> ClusterMap:
 
 def with_partitions(current: ClusterMap, count: int) -> ClusterMap:
     """Divides the slots evenly, and uses the placements of the three partitions in turn."""
-    if count == len(current.partitions):
-        return current
     partitions = {}
     for number in range(count):
         slots = f"{number * SLOT_COUNT // count}-{(number + 1) * SLOT_COUNT // count - 1}"
@@ -423,9 +421,9 @@ class JoinedServers:
 
 @asynccontextmanager
 async def joined(
-    count: int = 3, *, replicas: int = 3, partitions: int = 3, **options: Any
+    count: int = 3, *, replicas: int = 3, partitions: int = 0, **options: Any
 ) -> AsyncIterator[JoinedServers]:
-    """Runs servers with `replicated_map`."""
+    """Runs servers with `replicated_map`, divided into `partitions` if that is given."""
     clock = trio.lowlevel.current_clock()
     assert isinstance(clock, trio.testing.MockClock), "the test must use autojump_clock"
     async with trio.open_nursery() as nursery:
@@ -433,7 +431,8 @@ async def joined(
         nursery.start_soon(servers.deliver)
         for number in range(1, count + 1):
             await servers.start(number)
-        servers.set_map(with_partitions(replicated_map(count, replicas), partitions))
+        first = replicated_map(count, replicas)
+        servers.set_map(with_partitions(first, partitions) if partitions else first)
         await servers.settle()
         yield servers
         nursery.cancel_scope.cancel()

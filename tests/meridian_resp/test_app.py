@@ -23,6 +23,7 @@ from meridian_resp.server.command_table import renamed_table
 from meridian_resp.server.io import Listener
 from meridian_resp.server.node import Node
 from meridian_resp.server.supervisor import Supervisor
+from tests.harness.memory_io import MemoryIo
 from tests.harness.server_process import free_port
 from tests.harness.simulated_server import line
 
@@ -100,6 +101,7 @@ class CollectedListeners:
     """A node and its reactor, as far as opening listeners needs them."""
 
     def __init__(self) -> None:
+        self.io = MemoryIo()
         self.reactor = self
         self.listeners = self
         self.collected: list[Listener] = []
