@@ -1,9 +1,9 @@
 """Chooses the next membership change of the metadata log.
 
-The target is 5, 3 or 1 voters, depending on the eligible members and their machines. Voters stay.
-New ones are spread over machines and racks, and are learners until they have caught up. A dead or
-leaving voter stays until there is a replacement. If one machine has a majority of the voters, one
-of them is exchanged for a member on a machine with fewer.
+The target is 5, 3 or 1 voters, depending on the eligible members and their machines. Current
+voters are preferred. New ones are spread over machines and racks, and are learners until they have
+caught up. A dead or leaving voter stays until there is a replacement. If one machine has a
+majority of the voters, one of them is exchanged for a member on a machine with fewer.
 
 All voters change in one step, and only if a majority of the new set is alive. A live voter becomes
 a learner before its removal, so that it learns of the change and stops campaigning.

@@ -56,9 +56,9 @@ class GroupState:
     transfer_until: float = 0.0
     uncommitted_bytes: int = 0
     """Size of the entries that this leader has appended but not returned as committed."""
-    messages: list[Message] = attrs.field(factory=list)
-    #: How many terms this node has entered since it last heard from a leader.
     leaderless_terms: int = 0
+    """How many terms this node has entered since it last heard from a leader."""
+    messages: list[Message] = attrs.field(factory=list)
     messages_after_save: list[Message] = attrs.field(factory=list)
     accepted: list[Accepted] = attrs.field(factory=list)
     refused: list[Refused] = attrs.field(factory=list)

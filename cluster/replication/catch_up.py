@@ -203,7 +203,7 @@ def take_probe(state: NodeState, link: Link, probe: Probe) -> None:
         return  # the leader repeats its probe
     state.append_received()
     if probe.term < group.term:
-        # A candidate's request follows its fsync. Without that, the leader would campaign too.
+        # LaterTerm before a candidate's vote request would make the leader campaign too.
         if group.role is not Role.CANDIDATE or state.name in group.votes:
             link.messages.append(LaterTerm(group.number, group.term))
         return

@@ -202,7 +202,8 @@ class Parameters(StorageParameters):
         Section.LIMITS, "Seconds between two PINGs to Redis replicas.",
         aliases=("repl-ping-slave-period",))
     repl_timeout_s: int = integer("repl-timeout", 60, 1, (1 << 31) - 1, Section.LIMITS,
-        "Seconds for which a primary or replica may be silent, or stop reading a snapshot.")
+        "Seconds for which a primary or replica may be silent, or a replica may stop reading its"
+        " snapshot.")
     repl_json: bool = switch("repl-json", False, Section.LIMITS,
         "All Redis replicas have RedisJSON. Otherwise they are refused while there is JSON.")
     repl_field_expiry: bool = switch("repl-field-expiry", False, Section.LIMITS,
@@ -276,7 +277,7 @@ class Parameters(StorageParameters):
     )
     wal_archive_retention_days: int = integer(
         "wal-archive-retention-days", 7, 1, 36500, Section.DURABILITY,
-        "Age at which archived segments are deleted.", unit="days", change=Change.NEVER,
+        "Minimum time to keep archived segments.", unit="days", change=Change.NEVER,
     )
     wal_archive_backlog_mb: int = integer(
         "wal-archive-backlog-mb", 1024, 0, 1 << 30, Section.DURABILITY,

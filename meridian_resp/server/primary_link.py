@@ -170,7 +170,8 @@ class PrimaryLink:
             raise CommandError(append_failed(failure)) from None
         has_changes = self._context.keyspace.has_changes
         if not has_changes:
-            # The stream must delete them. If the clock was set back, a write must keep them.
+            # The stream must delete expired fields, and a write must keep those that are valid
+            # again because the clock was set back.
             self._replaying.forget_hidden_fields()
         if position is None or position.has_own_writes or has_changes:
             # Sentinel compares offsets, so they must not go back after a promotion.
