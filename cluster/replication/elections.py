@@ -128,12 +128,13 @@ def _ask(
     *,
     is_pre_vote: bool = False,
     is_hand_over: bool = False,
+    only: Link | None = None,
 ) -> None:
     log = group.log
     reported = group.target.reported if group.has_restored_voter else ()
     for name in dict.fromkeys(group.members + reported):
         link = state.links.get(name)
-        if link is None:
+        if link is None or only not in (None, link):
             continue
         request = VoteRequest(
             group.number,
@@ -150,6 +151,16 @@ def _ask(
             link.messages.append(request)
         else:
             state.send_after_save(link, request)
+
+
+def ask_again(state: NodeState, link: Link) -> None:
+    """Continues the campaigns whose requests this new link has missed."""
+    for group in state.leaderless:
+        if group.role is Role.CANDIDATE and link.peer not in group.votes:
+            _ask(state, group, group.term, only=link)
+        elif group.role is Role.PRE_CANDIDATE and link.peer in group.replicas:
+            state.lose_leader(group)  # campaign again, the preferred leader first
+            state.timers_at = state.now
 
 
 def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> None:
@@ -180,7 +191,8 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
     if request.is_void and not group.is_void and group.log.last_term:
         is_granted = False  # the former home may have had higher terms than the failover
     if request.is_hand_over and not is_granted:
-        _delay_hand_backs(state, link)
+        # The successor has campaigned so late that the leader had resumed writing.
+        delay_hand_backs(state, link)
     if request.is_pre_vote:
         if is_granted:
             if group.role is Role.PRE_CANDIDATE and _outranks(state, group, link.peer, request):
@@ -199,10 +211,10 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
         _wait_for_votes(state, group)
 
 
-def _delay_hand_backs(state: NodeState, link: Link) -> None:
-    """Acts on a successor that has campaigned so late that the leader had resumed writing.
+def delay_hand_backs(state: NodeState, link: Link) -> None:
+    """Acts on a peer that has failed to take over or to lead, although it is connected.
 
-    Its disk is probably slow. Each attempt stops the writes for seconds, so they become rarer.
+    Its disk or link is probably slow. Each attempt stops writes for seconds, so they become rarer.
     """
     if state.now >= link.hand_back_at:
         is_repeated = state.now < link.hand_back_at + _HAND_BACK_DELAY_MAX_S

@@ -364,11 +364,7 @@ class Replicator:
         for group in led:
             if peer in group.members:
                 link.start_probe(group.number)
-        for group in state.leaderless:
-            has_asked = group.role is Role.CANDIDATE and state.name in group.votes
-            if (has_asked or group.role is Role.PRE_CANDIDATE) and peer in group.replicas:
-                state.lose_leader(group)  # campaign again, the preferred leader first
-                state.timers_at = now
+        elections.ask_again(state, link)
         return link
 
     def disconnect(self, link: Link, now: float, *, is_refused: bool = False) -> None:

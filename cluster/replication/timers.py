@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.raft import Role
-from cluster.replication.elections import campaign
+from cluster.replication.elections import campaign, delay_hand_backs
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import TakeOver
@@ -43,6 +43,8 @@ def _leave_silent_nodes(state: NodeState) -> None:
         elif group.leader is None or state.is_alive(group.leader):
             continue
         elif not _is_catching_up_slowly(state, group):
+            if link := state.links.get(group.leader):
+                delay_hand_backs(state, link)
             state.stop_following(group)
             state.lose_leader(group)
 

@@ -47,6 +47,32 @@ def test_a_candidate_campaigns_again_when_its_voter_has_restarted() -> None:
     assert script.run_ticks(until=lambda: bool(script.leader()), seconds=0.2)
 
 
+def test_a_candidate_asks_a_voter_that_has_restarted_during_its_fsync() -> None:
+    script = Script()
+    script.elect("A")
+    script.slow_journals = "B"
+    script.stop("A")
+    assert script.run_ticks(until=lambda: script.group("B").role is Role.CANDIDATE)
+    script.stop("C")
+    script.run_ticks(seconds=0.05)
+    script.start("C")
+    script.run_ticks(seconds=0.05)
+    script.slow_journals = ""
+    assert script.run_ticks(until=lambda: script.leads("B"), seconds=0.1)
+
+
+def test_an_election_continues_when_the_former_leader_reconnects() -> None:
+    script = Script()
+    script.elect("A")
+    script.slow_journals = "C"
+    script.stop("A")
+    assert script.run_ticks(until=lambda: script.group("C").vote == "B")
+    term = script.group("B").term
+    script.start("A")
+    assert script.run_ticks(until=lambda: script.group("B").role is Role.LEADER, seconds=0.1)
+    assert script.group("B").term == term
+
+
 def test_a_read_of_an_uncommitted_write_is_not_answered() -> None:
     script = Script()
     script.elect("A")

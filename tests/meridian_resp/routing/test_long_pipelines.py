@@ -170,6 +170,24 @@ async def test_a_leader_with_a_slow_link_is_replaced_during_a_long_entry(
         nursery.cancel_scope.cancel()
 
 
+async def test_a_leader_that_is_replaced_again_and_again_gets_its_partition_back_rarely(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined() as servers:
+        async with trio.open_nursery() as nursery:
+            for follower in (2, 3):
+                nursery.start_soon(servers.throttle, 1, follower, 15_000)
+            client, failures = servers.connect(2), 0
+            for _ in range(70):
+                await trio.sleep(1)
+                failures += await client.ask(f"SET {KEY} {'v' * 20_000}") != "OK"
+            nursery.cancel_scope.cancel()
+        assert 0 < failures <= 5
+        servers.delayed.clear()
+        await trio.sleep(80)
+        await servers.settle()
+
+
 async def test_a_failed_allocation_during_a_keepalive_ends_the_process(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
