@@ -13,6 +13,6 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 18
+PROTOCOL_MAX: Final = 19
 
 Version = Annotated[int, Meta(ge=1, le=255)]

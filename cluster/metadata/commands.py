@@ -172,6 +172,16 @@ class ReportVoters(Value, frozen=True, tag=26):
     reports: tuple[VoterReport, ...]
 
 
+class ReportVotersSince(ReportVoters, frozen=True, tag=36):
+    """Reports of moves are ignored if an older copy was accepted after the sender's map.
+
+    Needs protocol version 19.
+    """
+
+    set_backs: Number
+    """The sum of `MapMember.set_backs` in the sender's map."""
+
+
 class ReportCaughtUp(Value, frozen=True, tag=35):
     """A restored member has caught up on these slots, or no longer stores them.
 
@@ -284,6 +294,7 @@ MapCommand = Union[
     ContinueFromCopies,
     AcceptLossOfSlots,
     ReportCaughtUp,
+    ReportVotersSince,
 ]
 
 ID_BITS = 62

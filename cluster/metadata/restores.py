@@ -12,9 +12,15 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from cluster.identity import ID_BYTES, NodeId, id_from_bytes
-from cluster.metadata.commands import AcceptOldCopy, ReportCaughtUp
+from cluster.metadata.commands import (
+    AcceptOldCopy,
+    ReportCaughtUp,
+    ReportVoters,
+    ReportVotersSince,
+    VoterReport,
+)
 from cluster.metadata.member_changes import with_member
-from cluster.metadata.partition_changes import with_partitions
+from cluster.metadata.partition_changes import report_voters, with_partitions
 from cluster.metadata.rejection import known_member
 from cluster.metadata.values import CATCHING_UP_PREFIX, ClusterMap, MapPartition
 from cluster.slots import SlotSet
@@ -25,6 +31,8 @@ _OLD_VOTERS_PROTOCOL = 10
 _OLD_PARENTS_PROTOCOL = 13
 #: The first one in which the map lists the slots that a restored member has yet to catch up on.
 _CATCHING_UP_PROTOCOL = 15
+#: The first one with `ReportVotersSince`.
+_REPORTS_SINCE_PROTOCOL = 19
 
 
 def accept_old_copy(current: ClusterMap, command: AcceptOldCopy) -> ClusterMap:
@@ -46,6 +54,31 @@ def report_caught_up(current: ClusterMap, command: ReportCaughtUp) -> ClusterMap
         return current  # the report is from before another restore
     left = current.catching_up(command.node) - command.slots
     return current.with_slots_in(CATCHING_UP_PREFIX + command.node, left)
+
+
+def make_report(current: ClusterMap, reports: tuple[VoterReport, ...]) -> ReportVoters:
+    """Returns the command that a leader with this map sends."""
+    if current.protocol < _REPORTS_SINCE_PROTOCOL:
+        return ReportVoters(reports)
+    return ReportVotersSince(reports, _count_set_backs(current))
+
+
+def report_voters_since(current: ClusterMap, command: ReportVotersSince) -> ClusterMap:
+    return report_voters(current, ReportVoters(find_valid_reports(current, command)))
+
+
+def find_valid_reports(current: ClusterMap, command: ReportVoters) -> tuple[VoterReport, ...]:
+    """Leaves out the moves that were reported before the last restore.
+
+    Their new voters may have lost the move, and the report would make the former voters drop the
+    last copies. A leader that knows of the restore repeats the report. The first report of a new
+    partition stays: it makes no node drop a copy.
+    """
+    set_backs = _count_set_backs(current)
+    if not isinstance(command, ReportVotersSince) or command.set_backs == set_backs:
+        return command.reports
+    new = {number for number, partition in current.partitions.items() if not partition.voters}
+    return tuple([report for report in command.reports if report.partition in new])
 
 
 def find_kept(current: ClusterMap, node: NodeId) -> list[MapPartition]:
@@ -97,3 +130,7 @@ def with_lost_majorities(current: ClusterMap, partitions: Iterable[MapPartition]
 def placeholders(count: int) -> list[NodeId]:
     """Returns ids for removed voters. No node has them: ids of nodes are UUIDs of version 4."""
     return [NodeId(id_from_bytes(n.to_bytes(ID_BYTES, "big"))) for n in range(1, count + 1)]
+
+
+def _count_set_backs(current: ClusterMap) -> int:
+    return sum(member.set_backs for member in current.members.values())

@@ -116,6 +116,7 @@ _HANDLERS: dict[type[MapCommand], Callable[[ClusterMap, Any], ClusterMap]] = {
     commands.StartMoves: partition_changes.start_moves,
     commands.CancelMove: partition_changes.cancel_move,
     commands.ReportVoters: partition_changes.report_voters,
+    commands.ReportVotersSince: restores.report_voters_since,
     commands.SetSetting: _set_setting,
     commands.ChangeLibraries: libraries.change_libraries,
     commands.SetCopies: datacenters.set_copies,

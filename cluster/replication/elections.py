@@ -271,6 +271,8 @@ def take_restores(state: NodeState, restored: set[str]) -> None:
     for group in state.groups.values():
         if group.has_copy and (is_own or not restored.isdisjoint(group.members)):
             take_missed_change(state, group)
+            if group.target.reported:
+                state.reports.pop(group.number, None)  # it would be sent as if made under this map
         if is_own:
             group.is_recovering = True
             state.save(group)

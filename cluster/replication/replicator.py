@@ -20,8 +20,8 @@ from random import Random
 import attrs
 
 from cluster.identity import NodeId
-from cluster.metadata.commands import ReportCaughtUp, VoterReport
-from cluster.metadata.restores import find_kept
+from cluster.metadata.commands import ReportCaughtUp, ReportVoters
+from cluster.metadata.restores import find_kept, make_report
 from cluster.metadata.values import ClusterMap
 from cluster.raft import Role
 from cluster.replication import catch_up, copies, elections, remote, sender
@@ -212,11 +212,14 @@ class Replicator:
         state.review()
         state.wake_background()
 
-    def take_reports(self) -> list[VoterReport]:
+    def take_reports(self) -> ReportVoters | None:
         """Returns voter reports for the metadata log. Each is repeated until the map has it."""
-        reports = list(self.state.reports.values())
-        self.state.reports.clear()
-        return reports
+        state = self.state
+        if state.layout is None or not state.reports:
+            return None
+        reports = tuple(state.reports.values())
+        state.reports.clear()
+        return make_report(state.layout.map, reports)
 
     def take_caught_up(self) -> ReportCaughtUp | None:
         """Returns this node's progress after a restore, every `retry_s` until the map has it."""

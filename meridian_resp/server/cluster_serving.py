@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 from attrs import frozen
 
-from cluster.metadata.commands import ReportVoters
 from cluster.transport.messages import GroupConnection, GroupMessages
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.routing.change_feed import ChangeFeed
@@ -304,9 +303,8 @@ class ClusterServing:
         self.execution.retry_held()
         self.replicas.decline_if_refusing()
         self.health.log_changes(now)
-        reports = self.replicas.core.take_reports()
-        if reports:
-            self._port.request_nowait(ReportVoters(tuple(reports)), lambda answer: None)
+        if reports := self.replicas.core.take_reports():
+            self._port.request_nowait(reports, lambda answer: None)
         if caught_up := self.replicas.core.take_caught_up():
             self._port.request_nowait(caught_up, lambda answer: None)
 

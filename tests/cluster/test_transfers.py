@@ -135,8 +135,8 @@ class Pair:
             node.save_number = result.save.number
         if core.state.saved_number < node.save_number and not node.is_journal_slow:
             core.saved(node.save_number)
-        for report in core.take_reports():
-            self.maps.report(report)
+        if command := core.take_reports():
+            self.maps.report_all(command)
         for _, messages in result.messages:
             if self.held is not None:
                 self.held += [it for it in messages if isinstance(it, FileData)]

@@ -13,6 +13,7 @@ from cluster.metadata.commands import (
     VoterReport,
 )
 from cluster.metadata.loss import describe_loss
+from cluster.metadata.restores import make_report
 from cluster.metadata.unreported_moves import nodes_to_ask
 from cluster.metadata.values import CATCHING_UP_PREFIX
 from cluster.slots import ALL_SLOTS, SlotSet
@@ -144,3 +145,24 @@ def test_version_14_counts_the_accepted_nodes_that_have_not_started() -> None:
 def test_a_map_with_malformed_slots_is_refused() -> None:
     current = replace(restored_a().newest, settings={CATCHING_UP_PREFIX + "A": "all"})
     assert list(current.flaws()) == ["a setting that lists slots is malformed"]
+
+
+@pytest.mark.parametrize(("protocol", "voters"), [(18, "BCD"), (19, "ABC")])
+def test_a_move_that_was_reported_before_a_restore_is_ignored(protocol: int, voters: str) -> None:
+    maps = restored_a(protocol)
+    reports = (VoterReport(1, tuple("BCD"), 4),)
+    late = make_report(maps.newest, reports)
+    assert maps.apply(AcceptOldCopy("D"))
+    assert maps.apply(late)
+    assert maps.newest.partitions[1].voters == tuple(voters)
+    assert maps.apply(make_report(maps.newest, reports))
+    assert maps.newest.partitions[1].voters == tuple("BCD")
+
+
+def test_a_split_that_was_reported_before_a_restore_is_recorded() -> None:
+    maps = restored_a(19)
+    maps.split(1)
+    late = make_report(maps.newest, (VoterReport(4, tuple("ABC"), 3),))
+    assert maps.apply(AcceptOldCopy("D"))
+    assert maps.apply(late)
+    assert maps.newest.partitions[4].voters == tuple("ABC")

@@ -88,6 +88,7 @@ def test_all_commands_are_drawn() -> None:
         commands.ContinueFromCopies,
         commands.AcceptLossOfSlots,
         commands.ReportCaughtUp,
+        commands.ReportVotersSince,
     }
     assert known == applied
     assert known - rejected <= {

@@ -9,6 +9,7 @@ from cluster.metadata.commands import AcceptOldCopy, CancelMove
 from tests.cluster.replication.test_missed_moves import MissedMove
 from tests.harness.effort import effort
 from tests.sim.replication.datacenters import reports_of
+from tests.sim.replication.disk import Disk
 from tests.sim.replication.simulation import run_seed
 
 
@@ -329,6 +330,57 @@ def test_intact_new_voters_do_not_wait_for_the_former_ones_after_a_restore() -> 
     for name in "ABC":
         script.stop(name)
     script.write(b"new")
+
+
+def stop_during_report(voters: str) -> tuple[MissedMove, dict[str, Disk]]:
+    """Returns backups of the new voters. A has a move and a later write, and an unsent report."""
+    script = MissedMove("ABCDEF")
+    script.behind = ""
+    backups = script.make_backups(voters)
+    state = script.elect("A").core.state
+    script.maps.move(1, voters)
+    script.maps.do_duties({})
+    assert script.run_ticks(until=lambda: bool(script.group("A").configuration.outgoing))
+    script.behind = "A"
+    assert script.is_answered(script.send("A", "SET", b"k", b"new"))
+    assert script.run_ticks(until=lambda: bool(state.reports))
+    for name in voters:
+        script.stop(name)
+    return script, backups
+
+
+@pytest.mark.parametrize("voters", ["BCD", "DEF"])
+@pytest.mark.parametrize("accepted", [1, 2, 3])
+@pytest.mark.parametrize("has_map", [False, True], ids=["old map", "new map"])
+def test_a_report_from_before_a_restore_does_not_discard_the_last_copy(
+    voters: str, accepted: int, has_map: bool
+) -> None:
+    """A sends its report when some of the new voters are accepted already."""
+    script, backups = stop_during_report(voters)
+    for name in voters[:accepted]:
+        script.restore({name: backups[name]})
+        script.maps.record_start(name)
+    if has_map:
+        script.disks["A"].epoch = script.maps.newest.epoch
+        script.processes["A"].core.place(script.maps.newest, script.clock("A"))
+    script.behind = ""
+    script.work(script.processes["A"])
+    script.run_ticks()
+    for name in voters[accepted:]:
+        script.restore({name: backups[name]})
+        script.maps.record_start(name)
+        script.run_ticks()
+    script.heal_with(b"new")
+
+
+def test_a_move_is_reported_again_while_a_restored_voter_is_down() -> None:
+    script, backups = stop_during_report("BCD")
+    script.restore({"B": backups["B"]})
+    script.stop("B")
+    script.start("C")
+    script.start("D")
+    script.behind = ""
+    assert script.run_ticks(until=lambda: script.maps.newest.partitions[1].voters == tuple("BCD"))
 
 
 @pytest.mark.slow

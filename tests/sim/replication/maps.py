@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from cluster.identity import ClusterId
-from cluster.metadata.commands import ReportCaughtUp, VoterReport
-from cluster.metadata.restores import report_caught_up
+from cluster.metadata.commands import ReportCaughtUp, ReportVoters, VoterReport
+from cluster.metadata.restores import find_valid_reports, report_caught_up
 from cluster.metadata.values import ClusterMap, MapPartition, voters_wanted
 from cluster.slots import SlotSet
 
@@ -92,6 +92,10 @@ class Maps:
         settings = report_caught_up(self.newest, report).settings
         if settings != self.newest.settings:
             self.change(settings=settings)
+
+    def report_all(self, command: ReportVoters) -> None:
+        for report in find_valid_reports(self.newest, command):
+            self.report(report)
 
     def report(self, report: VoterReport) -> None:
         partition = self.newest.partitions[report.partition]

@@ -297,10 +297,10 @@ class World:
             self.counts[step] += 1
 
     def _exchange_maps(self, process: Process) -> None:
-        for report in process.core.take_reports():
-            self.log(f"{process.name} reports {report}")
-            self.counts["reports"] += 1
-            self.maps.report(report)
+        if command := process.core.take_reports():
+            self.log(f"{process.name} reports {command}")
+            self.counts["reports"] += len(command.reports)
+            self.maps.report_all(command)
         if caught_up := process.core.take_caught_up():
             self.log(f"{process.name} reports {caught_up}")
             self.maps.report_caught_up(caught_up)
