@@ -59,6 +59,8 @@ _NOTIFY_COPY_INTERVAL_S = 1.0
 #: The limit for known nodes that are not in the cluster map.
 STRANGERS_MAX = 256
 _GREETING_S = 0.5
+#: How long the answer to a greeting counts. It may come after the next greeting was sent.
+_GREETING_KEPT_S = 3.0
 _GREETINGS_MAX = 10
 _ASK_SHARES = (0.5, 0.75)
 
@@ -288,10 +290,13 @@ class Claims:
         local.send_packet(member.endpoint, (Ping(sequence, member.node),))
 
         def again(at: float) -> None:
-            local.greetings.pop(sequence, None)
             self.greet(member, tries - 1, at)
 
+        def forget(_: float) -> None:
+            local.greetings.pop(sequence, None)
+
         local.timers.at(now + _GREETING_S, again)
+        local.timers.at(now + _GREETING_KEPT_S, forget)
 
     def _is_in_map(self, node: NodeId) -> bool:
         """Returns whether the map contains a node. Always true while there is no map."""

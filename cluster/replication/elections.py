@@ -49,6 +49,10 @@ def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> N
     if group.role is Role.CANDIDATE:
         group.unanswered_campaigns += 1
     delay = options.campaign_interval_s * (2 + len(group.replicas) * state.random.random())
+    if group.unanswered_campaigns:
+        # On a slow network, a node that has given way would begin again before the other one's
+        # vote request arrives, and they would split the votes each time.
+        delay += options.election_timeout_s
     state.leaderless[group] = state.now + delay
     group.role, group.votes = Role.PRE_CANDIDATE, {}
     _ask(state, group, group.term + 1, is_pre_vote=True)

@@ -30,7 +30,7 @@ class Link:
     """The groups that the peer leads. `Leaders` may still name a peer that has restarted."""
 
     hand_back_at: float = float("-inf")
-    """Until then the peer gets no leaderships back, because it was too slow to take or keep one."""
+    """Until then the peer gets no leaderships back. It was too slow to take or keep one."""
     hand_back_delay_s: float = 0.0
 
     receiving_at: float = float("-inf")

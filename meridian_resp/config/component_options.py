@@ -230,6 +230,8 @@ def replication_options(settings: Parameters) -> ReplicationOptions:
     return ReplicationOptions(
         election_timeout_s=election_timeout_s,
         keepalive_s=min(election_timeout_s / 4, 0.25),
+        # A long timeout may be meant for a slow network, where close campaigns split the votes.
+        campaign_interval_s=0.15 * min(max(election_timeout_s, 1), 5),
         quorum_timeout_s=settings.quorum_timeout_ms / 1000,
         is_fsync_always=settings.appendfsync is AppendFsync.ALWAYS,
     )

@@ -391,6 +391,19 @@ def test_a_node_outside_the_map_must_reply_before_it_counts() -> None:
         assert node.core.member(B).is_met
 
 
+@pytest.mark.parametrize(("round_trip_s", "is_met"), [(0.8, True), (2.5, True), (4, False)])
+def test_a_distant_node_may_reply_after_the_next_greeting(
+    round_trip_s: float, is_met: bool
+) -> None:
+    node = LoneNode(1)
+    node.core.set_starts({OWN: 0, A: 0}, node.now)
+    node.hear(A, alive(B))
+    (ping,) = [ping for _, ping, _ in node.sent(Ping) if ping.target == B]
+    node.pass_time(round_trip_s)
+    node.hear(B, Ack(ping.sequence))
+    assert node.core.member(B).is_met == is_met
+
+
 @pytest.mark.parametrize("generation", [1, 9])
 def test_a_forged_later_generation_does_not_keep_a_node_out(generation: int) -> None:
     node = LoneNode(3)
