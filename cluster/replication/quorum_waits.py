@@ -14,6 +14,8 @@ from cluster.replication.state import NodeState
 
 #: Added to a need that counts remote copies too, and requires at least one of them.
 WITH_REMOTE = 1 << 10
+#: Added to a need that the voters can meet alone, or a majority of them with remote copies.
+_OR_REMOTE = 2 * WITH_REMOTE
 
 
 class Failure(enum.Enum):
@@ -55,14 +57,17 @@ class Failed:
 def need_of_copies(group: Group, count: int) -> int:
     """Returns the need for `count` copies, or -`count` fsynced ones; 0 if there are not so many.
 
-    More copies than the home has voters always include one in another datacenter.
+    More copies than the home has voters always include one in another datacenter. Beyond a
+    majority, such copies can stand in for voters that are down.
     """
-    remote = group.target.remote
-    if remote and abs(count) > len(group.target.wanted):
-        if abs(count) > len(group.target.wanted) + len(remote):
+    target, copies, sign = group.target, abs(count), 1 if count > 0 else -1
+    if target.remote and copies > len(target.wanted):
+        if copies > len(target.wanted) + len(target.remote):
             return 0
-        return count + WITH_REMOTE if count > 0 else count - WITH_REMOTE
-    return count if abs(count) <= len(group.replicas) else 0
+        return count + sign * WITH_REMOTE
+    if copies > len(group.replicas):
+        return 0
+    return count + sign * _OR_REMOTE if target.remote and copies > group.majority else count
 
 
 def count_replicas(state: NodeState, group: Group, tick: int, *, is_fsynced: bool) -> int:
@@ -104,15 +109,21 @@ def _has_joint_quorum(state: NodeState, group: Group, tick: int, need: int) -> b
 
 
 def _has_remote_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
-    """Whether a majority has the tick, and enough copies in at least two datacenters."""
-    if not has_quorum(state, group, tick, group.majority if need > 0 else -group.majority):
+    """Whether a majority has the tick, and enough copies in at least two datacenters.
+
+    For a need with `_OR_REMOTE`, enough voters suffice too.
+    """
+    copies, sign = abs(need) % WITH_REMOTE, 1 if need > 0 else -1
+    if abs(need) > _OR_REMOTE and has_quorum(state, group, tick, sign * copies):
+        return True
+    if not has_quorum(state, group, tick, sign * group.majority):
         return False
     ticks = state.fsynced_ticks(group) if need < 0 else state.appended_ticks(group)
     for link in group.learners_in_sync:
         ticks[link.peer] = link.acked_fsynced if need < 0 else link.acked
     names, target = {name for name in ticks if ticks[name] >= tick}, group.target
     at_home, elsewhere = names.intersection(target.wanted), names.intersection(target.remote)
-    return bool(at_home and elsewhere) and len(at_home | elsewhere) >= abs(need) - WITH_REMOTE
+    return bool(at_home and elsewhere) and len(at_home | elsewhere) >= copies
 
 
 def _unmet(state: NodeState, wait: Wait, lost: Collection[Group]) -> list[tuple[Group, int]]:

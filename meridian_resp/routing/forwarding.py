@@ -167,8 +167,12 @@ class Forwarding:
         is_write: bool,
         kind: Kind = Kind.COMMAND,
         user: bytes = b"",
+        route: Route | None = None,
     ) -> Request:
-        """Starts a request. The caller may still change its message until the tick ends."""
+        """Starts a request. The caller may still change its message until the tick ends.
+
+        `route` is tried first, unless the client has a pending request for the slot.
+        """
         number = self._last_number = self._last_number + 1
         request = Request()
         request.message = ForwardedRequest(
@@ -197,7 +201,7 @@ class Forwarding:
         if session.forwarded_bytes > CLIENT_BYTES_MAX:
             session.is_stopped = True
         session.replies.has_places = True
-        route = self._routes[slot]
+        route = route or self._routes[slot]
         if route and previous is None and route.peer.request_bytes < PEER_BYTES_MAX:
             self._send(request, route)
         else:

@@ -59,6 +59,8 @@ SPLIT_COMMANDS: Final = frozenset(
 _RETRY_S: Final = 0.1
 #: How often a command starts again because a partition was split meanwhile.
 _ATTEMPTS_MAX: Final = 50
+#: SCAN asks no further partition after this time, because each one costs a round trip.
+_SCAN_S: Final = 0.5
 #: KEYS checks this many keys of a reply between two checkpoints.
 _SLICE_KEYS: Final = 1000
 _MALFORMED_WRITE: Final = "UNKNOWN Another node has sent a malformed reply"
@@ -125,12 +127,12 @@ class Gathering:
             start = 1 + index * step
             commands.setdefault(slot, [arguments[0]]).extend(arguments[start : start + step])
         is_write = bool(spec.flags & WRITING)
-        requests = {
-            slot: self._forwarding.forward(
-                session, slot, [command + arguments[end:]], level, is_write
+        requests: dict[int, Request] = {}
+        for slot, command in commands.items():
+            route = self._routing.find_own_copy(slot) if level in ONE and not is_write else None
+            requests[slot] = self._forwarding.forward(
+                session, slot, [command + arguments[end:]], level, is_write, route=route
             )
-            for slot, command in commands.items()
-        }
         whole, left, size = PendingReply(), len(requests), 0
 
         def collect(part: Request) -> None:
@@ -274,6 +276,7 @@ class Gathering:
             (*span, n) for n, one in enumerate(partitions) for span in one.slots.ranges
         )
         found: list[bytes] = []
+        ends_at = trio.current_time() + _SCAN_S
         for first, last, number in ranges:
             if cursor >> 32 > last:
                 continue
@@ -288,7 +291,7 @@ class Gathering:
             end = (last + 1) << 32
             cursor = min(int(head[2]) or end, end)
             # With COUNT 1, `restore --slots` scans a range although the next one is not served.
-            if cursor < end or len(found) >= count or count == 1:
+            if cursor < end or len(found) >= count or count == 1 or trio.current_time() > ends_at:
                 break
         else:
             cursor = 0

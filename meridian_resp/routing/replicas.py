@@ -461,8 +461,9 @@ class Replicas:
             elif failed.reason is Failure.LEADERSHIP_LOST:
                 text = LEADERSHIP_LOST
             else:
+                replicas = max(len(failed.group.replicas), failed.needed)  # a move may add one
                 text = (
-                    f"NOQUORUM needed {failed.needed} of {len(failed.group.replicas)} replicas, "
+                    f"NOQUORUM needed {failed.needed} of {replicas} replicas, "
                     f"got {failed.acknowledged} within {self._settings.quorum_timeout_ms} ms; "
                     "the write may still take effect"
                 )

@@ -166,12 +166,21 @@ class Routing:
     def find_copy(self, slot: int) -> Route | None:
         """Returns the route to any replica, for a read at ONE. Raises CommandError."""
         partition = self.partition_of(slot)
+        if self._replicas.find_copy(slot) is not None:
+            return Route(self._connections.own, partition.number, ANY_TERM)
         peer = next(filter(None, map(self._connections.find, partition.voters)), None)
         if peer is None and self._replicas.map is not None:
             remote = self._replicas.map.remote_of(partition.placements)
             others = [node for node in remote if node != self._connections.own.node]
             peer = next(filter(None, map(self._connections.find, others)), None)
         return None if peer is None else Route(peer, partition.number, ANY_TERM)
+
+    def find_own_copy(self, slot: int) -> Route | None:
+        """Returns the route to this node's replica if it follows a leader and is in sync."""
+        group = self._replicas.find_copy(slot)
+        if group is None or group.follows is None:
+            return None
+        return Route(self._connections.own, group.number, ANY_TERM)
 
     def expect_leader(self, slot: int, now: float) -> None:
         """Prepares to wait for the leader of a slot.

@@ -49,6 +49,37 @@ async def test_wait_counts_remote_copies_and_no_level_does(
     assert (await servers.ask(4, f"GET {KEY}")).startswith("CLUSTERDOWN The leader")
 
 
+async def test_wait_counts_remote_copies_while_a_voter_is_down(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.kill(3)
+    for wanted, confirmed in [(2, 2), (3, 3), (9, 4)]:
+        assert await servers.ask(4, f"SET {KEY} 1", f"WAIT {wanted} 500") == confirmed
+    assert await servers.ask(1, f"SET {KEY} 2", "WAITAOF 1 3 500") == [1, 3]
+    cut(servers)
+    assert await servers.ask(1, f"SET {KEY} 3", "WAIT 3 500") == 1
+
+
+async def test_remote_copies_do_not_replace_a_majority_in_wait(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.held |= {(1, 2), (1, 3)}
+    assert await servers.ask(1, f"CONSISTENCY ONE SET {KEY} 1", "WAIT 3 500") == 0
+
+
+@pytest.mark.parametrize("seconds", [0, 10])
+async def test_a_read_of_several_slots_at_one_works_while_the_home_is_cut_off(
+    servers: JoinedServers, autojump_clock: Clock, seconds: int
+) -> None:
+    cut(servers)
+    servers.kill(5)
+    servers.kill(6)
+    await trio.sleep(seconds)
+    with trio.fail_after(0.1):
+        assert await servers.ask(4, f"CONSISTENCY ONE MGET {KEY} {KEYS[2]}") == ["old", None]
+        assert await servers.ask(4, f"CONSISTENCY ONE EXISTS {KEY} {KEYS[2]}") == 1
+
+
 async def test_a_leader_shows_its_remote_copies(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
