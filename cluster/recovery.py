@@ -33,6 +33,7 @@ from cluster.encoding import encode
 from cluster.events import Answered, Restart
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.journal.records import Record, RecordKind
+from cluster.membership.messages import MemberStatus
 from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, ReportVoters
 from cluster.metadata.group import initial_group
 from cluster.metadata.later_changes import describe_later_changes, with_later_changes
@@ -296,7 +297,7 @@ class Recovery:
             state.outbox.answer(request_id, answer)
 
     def _check_lost(self, lost: tuple[NodeId, ...], current: ClusterMap) -> str:
-        live = {member.node for member in self._state.live_members()}
+        live = {member.node: member.status for member in self._state.live_members()}
         if self._state.own_id in lost:
             return "ERR this node is not lost; send the command to a node that remains"
         for node in lost:
@@ -305,6 +306,8 @@ class Recovery:
                     f"ERR {node} is not a member in this node's map. If it joined later and is "
                     "lost, leave it out"
                 )
+            if live.get(node) is MemberStatus.SUSPECTED:
+                return f"ERR {node} is suspected, but not declared dead yet. Try again in a minute"
             if node in live:
                 return (
                     f"ERR {node} is alive. Only a dead node can be declared lost; "

@@ -114,6 +114,16 @@ def test_a_lost_node_that_returns_serves_nothing(count: int, lost: int) -> None:
     assert map_of(gone[0]).cluster != map_of(asked).cluster
 
 
+def test_a_suspected_node_is_not_called_alive() -> None:
+    world = with_keys(3)
+    asked, _, away = world.machines
+    assert away.node is not None
+    request = r.ShowLoss((away.node,))
+    world.world.crash(away, "kept")
+    world.run_until(lambda: "is alive" not in world.refused(asked, request))
+    assert "not declared dead yet" in world.refused(asked, request)
+
+
 def test_only_dead_members_can_be_declared_lost() -> None:
     world = with_keys(3)
     asked, other, away = world.machines
