@@ -30,6 +30,8 @@ class State(enum.Enum):
     READY = "ready"
     #: It has left its cluster, and has no keys.
     RETIRED = "retired"
+    #: It has left its cluster, but has keys, which it does not serve.
+    REMOVED = "removed"
     STOPPING = "stopping"
 
 

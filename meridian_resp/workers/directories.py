@@ -80,7 +80,8 @@ def require_complete(directory: str, count: int) -> None:
         raise OSError(
             f"{path} contains the data of {numbers[-1]} workers, so keys would be missing with"
             f" {count}. Start with --workers {numbers[-1]}. To use fewer, run `meridian-ctl"
-            " decommission` for the last ones first. See docs/workers.md"
+            " decommission` for the last ones first. For a worker that was removed while it was"
+            " down, see docs/workers.md"
         )
 
 

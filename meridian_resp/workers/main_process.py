@@ -69,6 +69,9 @@ _HOLD_S: Final = 10.0
 #: How long the start waits for unserved slots. They may need an operator, and a service manager
 #: would meanwhile restart a server that is not ready.
 _UNSERVED_S: Final = 60.0
+_REMOVED: Final = (
+    "%s is no longer in the cluster, and does not serve its keys. See docs/workers.md"
+)
 _UNSERVED: Final = (
     "Some slots are still not served after %.0f s. Clients get errors for their keys, and can use"
     " all others. `meridian-ctl status` shows what is missing"
@@ -259,7 +262,9 @@ class MainProcess:
         count = len(self._numbers)
 
         def are_all(workers: list[_Worker]) -> bool:
-            return len(workers) + len(self._retired) == count
+            # If all were removed, the server keeps running, so that an operator can reach them.
+            removed = self._in_state(State.REMOVED) if workers else []
+            return len(workers) + len(removed) + len(self._retired) == count
 
         await _poll(lambda: are_all(self._members()))
         with trio.move_on_after(_UNSERVED_S) as waiting:
@@ -336,6 +341,8 @@ class MainProcess:
                     worker.channel.send(Accept())
                 if state is not worker.state:
                     self._mark(worker, is_retired=state is State.RETIRED)
+                    if state is State.REMOVED:
+                        logger.warning(_REMOVED, worker.name)
                 worker.state, worker.cluster = state, cluster
                 worker.reported_s = trio.current_time()
             case Run():
@@ -375,6 +382,9 @@ class MainProcess:
         if not self._is_ready and trio.current_time() < self._hold_until_s:
             return False
         workers = self._in_state(State.READY) or self._in_state(State.LISTENING)
+        left = self._in_state(State.REMOVED) + self._in_state(State.RETIRED)
+        if len(left) == len(self._numbers):  # errors are better than waiting forever
+            workers = left
         recent_s = trio.current_time() - _SILENT_S
         workers = [worker for worker in workers if worker.reported_s > recent_s] or workers
         for _ in workers:

@@ -214,9 +214,10 @@ class Worker:
         node, current = self._node, self._cluster.map()
         assert node.serving is not None
         if current is None:
-            is_gone = self._cluster.is_detached
-            is_retired = is_gone and not count_stored_keys(node.engine, node.keyspace)
-            return State.RETIRED if is_retired else State.LISTENING
+            if not self._cluster.is_detached:
+                return State.LISTENING
+            has_keys = count_stored_keys(node.engine, node.keyspace)
+            return State.REMOVED if has_keys else State.RETIRED
         # It stays ready, because the failure of one worker must not take clients from the others.
         if self._state is State.READY or not (
             node.serving.replicas.map is None

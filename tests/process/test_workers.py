@@ -686,6 +686,45 @@ def test_three_machines_survive_the_loss_of_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
+def test_a_server_is_ready_without_a_worker_that_was_removed_while_down(tmp_path: Path) -> None:
+    first, second, third = servers = [Server(tmp_path / name) for name in "abc"]
+    seeds = ("--seeds", *(f"127.0.0.1:{server.port - 1}" for server in servers))
+    with first.started(1, "--machine", "a", *seeds), second.started(1, "--machine", "b", *seeds):
+        with third.running(2, "--machine", "c", *seeds) as main:
+            with third.client() as client:
+                wait_until(lambda: _answers(client, "MSET", *sum(KEYS.items(), ())), 60, "a write")
+            wait_until(lambda: third.own_keys(2) > 0, 60, "worker 2 has keys")
+            os.kill(workers_of(main)[2], signal.SIGSTOP)
+            command = ["--server", f"127.0.0.1:{first.port}", "decommission", "c-worker-2"]
+            wait_until(lambda: ctl([*command, "--wait"]) == 0, 90, "worker 2 is removed")
+        with third.running(2, "--machine", "c", *seeds):
+            assert "worker-2 is no longer in the cluster" in third.log.read_text()
+            assert {third.next_worker() for _ in range(4)} == {1}
+            third.check_keys()
+        shutil.rmtree(third.directory / "worker-2")
+        (third.directory / "worker-2.member").unlink()
+        with third.running(1, "--machine", "c", *seeds):
+            third.check_keys()
+
+
+@pytest.mark.extended
+def test_clients_get_no_silence_when_all_workers_have_left(tmp_path: Path) -> None:
+    first, second = servers = [Server(tmp_path / name) for name in "ab"]
+    seeds = ("--seeds", *(f"127.0.0.1:{server.port - 1}" for server in servers))
+    options = ("--cluster-replicas", "1", *seeds, *PATIENT)
+    with (
+        first.started(1, "--machine", "a", *options),
+        second.running(1, "--machine", "b", *options),
+    ):
+        command = ["--server", f"127.0.0.1:{first.port}", "decommission", "b-worker-1", "--wait"]
+        assert ctl(command) == 0
+        second.wait_logged("worker-1 has left the cluster")
+        with pytest.raises(redis.RedisError) as raised:
+            second.check_keys()
+        assert not isinstance(raised.value, redis.TimeoutError)
+
+
+@pytest.mark.extended
 def test_a_machine_that_lost_its_disk_is_ready_when_all_workers_are(tmp_path: Path) -> None:
     first, second, lost, new = (Server(tmp_path / name) for name in "abcd")
     seeds = ("--seeds", *(f"127.0.0.1:{server.port - 1}" for server in (first, second, lost)))
