@@ -180,6 +180,8 @@ class ReportVotersSince(ReportVoters, frozen=True, tag=36):
 
     set_backs: Number
     """The sum of `MapMember.set_backs` in the sender's map."""
+    removed: Number
+    """How many members that map has removed. A removal can lower the sum, and hide a restore."""
 
 
 class ReportCaughtUp(Value, frozen=True, tag=35):

@@ -60,7 +60,7 @@ def make_report(current: ClusterMap, reports: tuple[VoterReport, ...]) -> Report
     """Returns the command that a leader with this map sends."""
     if current.protocol < _REPORTS_SINCE_PROTOCOL:
         return ReportVoters(reports)
-    return ReportVotersSince(reports, _count_set_backs(current))
+    return ReportVotersSince(reports, _count_set_backs(current), len(current.removed))
 
 
 def report_voters_since(current: ClusterMap, command: ReportVotersSince) -> ClusterMap:
@@ -74,8 +74,9 @@ def find_valid_reports(current: ClusterMap, command: ReportVoters) -> tuple[Vote
     last copies. A leader that knows of the restore repeats the report. The first report of a new
     partition stays: it makes no node drop a copy.
     """
-    set_backs = _count_set_backs(current)
-    if not isinstance(command, ReportVotersSince) or command.set_backs == set_backs:
+    if not isinstance(command, ReportVotersSince):
+        return command.reports
+    if (command.set_backs, command.removed) == (_count_set_backs(current), len(current.removed)):
         return command.reports
     new = {number for number, partition in current.partitions.items() if not partition.voters}
     return tuple([report for report in command.reports if report.partition in new])

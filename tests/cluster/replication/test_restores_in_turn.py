@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.metadata import restores
-from cluster.metadata.commands import AcceptOldCopy, CancelMove
+from cluster.metadata.commands import AcceptLoss, AcceptOldCopy, CancelMove
 from tests.cluster.replication.test_missed_moves import MissedMove
 from tests.harness.effort import effort
 from tests.sim.replication.datacenters import reports_of
@@ -332,10 +332,14 @@ def test_intact_new_voters_do_not_wait_for_the_former_ones_after_a_restore() -> 
     script.write(b"new")
 
 
-def stop_during_report(voters: str) -> tuple[MissedMove, dict[str, Disk]]:
+def stop_during_report(voters: str, restored: str = "") -> tuple[MissedMove, dict[str, Disk]]:
     """Returns backups of the new voters. A has a move and a later write, and an unsent report."""
     script = MissedMove("ABCDEF")
     script.behind = ""
+    for name in restored:
+        script.restore(script.make_backups(name))
+        script.maps.record_start(name)
+        script.run_ticks()
     backups = script.make_backups(voters)
     state = script.elect("A").core.state
     script.maps.move(1, voters)
@@ -369,6 +373,19 @@ def test_a_report_from_before_a_restore_does_not_discard_the_last_copy(
     for name in voters[accepted:]:
         script.restore({name: backups[name]})
         script.maps.record_start(name)
+        script.run_ticks()
+    script.heal_with(b"new")
+
+
+def test_the_loss_of_a_restored_member_does_not_hide_a_later_restore() -> None:
+    script, backups = stop_during_report("BCD", restored="F")
+    script.stop("F")
+    assert script.maps.apply(AcceptLoss(("F",), script.maps.newest.epoch))
+    script.behind = ""
+    for name in "BCD":
+        script.restore({name: backups[name]})
+        script.maps.record_start(name)
+        script.work(script.processes["A"])
         script.run_ticks()
     script.heal_with(b"new")
 
