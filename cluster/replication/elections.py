@@ -34,6 +34,8 @@ _JUMPS_END = 1 << 30
 _SAVE_TIMEOUTS = 10
 _DOUBLINGS_MAX = 3
 _HAND_BACK_DELAY_MAX_S = 160.0
+#: A failure counts as a repeated one for this long after the previous delay has ended.
+_PROBATION_S = 60.0
 
 
 def campaign(state: NodeState, group: Group, *, is_hand_over: bool = False) -> None:
@@ -221,7 +223,7 @@ def delay_hand_backs(state: NodeState, link: Link) -> None:
     Its disk or link is probably slow. Each attempt stops writes for seconds, so they become rarer.
     """
     if state.now >= link.hand_back_at:
-        is_repeated = state.now < link.hand_back_at + _HAND_BACK_DELAY_MAX_S
+        is_repeated = state.now < link.hand_back_at + _PROBATION_S
         delay_s = link.hand_back_delay_s if is_repeated else 0
         link.hand_back_delay_s = min(
             2 * max(delay_s, state.options.hand_back_after_s), _HAND_BACK_DELAY_MAX_S

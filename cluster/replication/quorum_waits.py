@@ -61,7 +61,7 @@ def need_of_copies(group: Group, count: int) -> int:
     majority, such copies can stand in for voters that are down.
     """
     target, copies, sign = group.target, abs(count), 1 if count > 0 else -1
-    if target.remote and copies > len(target.wanted):
+    if target.remote and copies > min(len(target.wanted), len(group.replicas)):
         if copies > len(target.wanted) + len(target.remote):
             return 0
         return count + sign * WITH_REMOTE

@@ -341,7 +341,7 @@ class Parameters(StorageParameters):
     election_timeout_ms: int = integer(
         "election-timeout", 1000, 100, INT32_MAX, Section.CONSISTENCY,
         "Time after which the partitions of a silent node elect other leaders. Use the same value"
-        " on all nodes.", unit="ms", change=Change.NEVER,
+        " on all nodes. A longer time also slows other elections.", unit="ms", change=Change.NEVER,
     )
 
     # Cluster

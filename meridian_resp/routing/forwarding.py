@@ -171,7 +171,7 @@ class Forwarding:
     ) -> Request:
         """Starts a request. The caller may still change its message until the tick ends.
 
-        `route` is tried first, unless the client has a pending request for the slot.
+        `route` replaces the leader's, unless the client has a pending request for the slot.
         """
         number = self._last_number = self._last_number + 1
         request = Request()
@@ -235,6 +235,10 @@ class Forwarding:
             self._end_parked(request, error(failure.text))
             return
         previous = request.find_previous()
+        if previous is not None and not request.is_write and _is_for_copies(message):
+            own = self._routing.find_own_copy(message.slot)
+            if own is not None and own == previous.route and own != request.refused_on:
+                route = own
         if route is None or (previous is not None and previous.route != route):
             return
         if route.peer.request_bytes < PEER_BYTES_MAX:

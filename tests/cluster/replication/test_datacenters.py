@@ -13,7 +13,7 @@ from cluster.metadata.loss import describe_loss
 from cluster.overview import Overview
 from cluster.placement.planning import make_cluster_plan
 from cluster.replication.messages import LaterTerm
-from cluster.replication.quorum_waits import WITH_REMOTE
+from cluster.replication.quorum_waits import WITH_REMOTE, need_of_copies
 from cluster.replication.remote import extend_report
 from cluster.reports import NodeReport
 from cluster.slots import SlotSet
@@ -658,6 +658,15 @@ def test_a_wait_for_remote_copies_checks_all_its_conditions(
     script.stalled.clear()
     script.slow_logs = ""
     assert script.is_answered(write)
+
+
+@pytest.mark.parametrize(("silent", "is_met"), [("C", True), ("EFG", True), ("BC", False)])
+def test_remote_copies_can_replace_a_voter_but_not_a_majority(silent: str, is_met: bool) -> None:
+    script = Datacenters("EFG")
+    script.cut(*["A" + name for name in silent])
+    write = script.send("A", "SET", b"k", b"2", need=need_of_copies(script.group("A"), 3))
+    script.run_ticks(seconds=0.1)
+    assert (write.end is not None) == is_met
 
 
 def test_a_failover_waits_until_the_frozen_copies_are_fsynced() -> None:

@@ -36,7 +36,7 @@ def test_increments_of_an_isolated_leader_are_lost() -> None:
     assert all(operation.end is None for operation in lost)
 
 
-def test_a_candidate_campaigns_again_when_its_voter_has_restarted() -> None:
+def test_a_candidate_asks_again_when_its_voter_has_restarted() -> None:
     script = Script()
     script.elect("A")
     script.stop("A")

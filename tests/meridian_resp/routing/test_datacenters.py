@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.testing import MockClock as Clock
 
 from cluster.metadata.commands import AcceptLoss, ReportVoters
@@ -60,11 +61,37 @@ async def test_wait_counts_remote_copies_while_a_voter_is_down(
     assert await servers.ask(1, f"SET {KEY} 3", "WAIT 3 500") == 1
 
 
-async def test_remote_copies_do_not_replace_a_majority_in_wait(
+async def test_wait_counts_remote_copies_while_a_removed_voter_has_no_successor_yet(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(7) as servers:
+        current, lost, new = with_copies(servers.map), node_id(3), node_id(7)
+        members = {**current.members, new: replace(current.members[new], datacenter="dc1")}
+        servers.set_map(replace(current, members=dict(members)))
+        await trio.sleep(3)
+        servers.kill(3)
+        servers.kill(7)
+        del members[lost]
+        partition = current.partitions[1]
+        placements = (("dc1", (node_id(1), node_id(2), new)), partition.placements[1])
+        partitions = {**current.partitions, 1: replace(partition, placements=placements)}
+        changed = replace(current, members=members, removed=(lost,), partitions=partitions)
+        servers.set_map(replace(changed, epoch=current.epoch + 1))
+        await trio.sleep(5)
+        assert await servers.ask(1, f"SET {KEY} 1", "WAIT 3 2000") == 3
+
+
+async def test_a_read_of_several_slots_at_one_avoids_a_copy_that_is_not_in_sync(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    servers.held |= {(1, 2), (1, 3)}
-    assert await servers.ask(1, f"CONSISTENCY ONE SET {KEY} 1", "WAIT 3 500") == 0
+    servers.kill(4)
+    assert await servers.ask(1, f"SET {KEY} new") == "OK"
+    servers.journal_fsync_s = {4: 5}
+    servers[1].serving.replicas.core.resign()  # server 4 must save the new term before it follows
+    await trio.sleep(1)
+    await servers.start(4)
+    await trio.sleep(1)
+    assert await servers.ask(4, f"CONSISTENCY ONE MGET {KEY} {KEYS[2]}") == ["new", None]
 
 
 @pytest.mark.parametrize("seconds", [0, 10])
@@ -76,8 +103,9 @@ async def test_a_read_of_several_slots_at_one_works_while_the_home_is_cut_off(
     servers.kill(6)
     await trio.sleep(seconds)
     with trio.fail_after(0.1):
-        assert await servers.ask(4, f"CONSISTENCY ONE MGET {KEY} {KEYS[2]}") == ["old", None]
-        assert await servers.ask(4, f"CONSISTENCY ONE EXISTS {KEY} {KEYS[2]}") == 1
+        reads = [f"MGET {KEY} {KEYS[2]}", f"EXISTS {KEY} {KEYS[2]}", f"GET {KEY}"]
+        replies = await servers.connect(4).pipeline(*[f"CONSISTENCY ONE {it}" for it in reads])
+    assert replies == [["old", None], 1, "old"]
 
 
 async def test_a_leader_shows_its_remote_copies(

@@ -97,6 +97,7 @@ async def test_a_late_request_is_refused_by_its_term(
     servers.isolate(1)
     assert (await servers.ask(4, f"SET {A} late")).startswith("UNKNOWN")
     assert await servers.ask(4, f"SET {A} new") == "OK"
+    servers.disconnect(1, 2)  # server 1 gets its partition back sooner on a new connection
     servers.heal()
     servers.held.add((4, 1))
     await servers.settle()
