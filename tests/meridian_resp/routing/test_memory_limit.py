@@ -128,3 +128,15 @@ async def test_the_leader_refuses_a_transaction_whose_script_may_get_oom(
         reply = await servers.ask(number, "MULTI", f"DEL {A}", f"EVAL {script} 1 {A}", "EXEC")
         assert reply.startswith("EXECABORT") and await servers.ask(number, f"EXISTS {A}") == 1
         assert await servers.ask(number, "MULTI", f"EVAL {script} 1 {B}", "EXEC") == ["OK"]
+
+
+async def test_changes_of_leader_do_not_grow_the_expiry_index(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(2, *[f"SETEX {{{key}}}{n} 9999 1" for key in (A, B) for n in range(20)])
+    for _ in range(3):
+        servers.kill(1)
+        await trio.sleep(3)
+        await servers.start(1)
+        await servers.settle()
+    assert len(servers[2].node.keyspace.expiry_index) <= 40
