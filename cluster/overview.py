@@ -235,10 +235,10 @@ class Overview:
         ]
         for it in self.datacenters() if self._has_reports else ():
             if it.in_sync < it.copies or it.partitions_behind:
-                reasons.append(
-                    f"datacenter {it.name} has {it.in_sync} of {it.copies} copies in sync, and "
-                    f"none of {it.partitions_behind} partitions"
-                )
+                reason = f"datacenter {it.name} has {it.in_sync} of {it.copies} copies in sync"
+                if it.partitions_behind:
+                    reason += f"; {it.partitions_behind} partitions have none there"
+                reasons.append(reason)
         if current.copies and 0 < wanted < current.replicas:
             reasons.append(describe_few_voters(current, home, wanted))
         elif 0 < wanted < min(current.replicas, len(storing)):
