@@ -54,6 +54,8 @@ logger = logging.getLogger(__name__)
 #: The levels that need a single replica.
 ONE: Final = frozenset({"ONE", "1"})
 _QUORUM: Final = frozenset({"QUORUM", "LOCAL_QUORUM"})
+#: For this long, a partition is expected to return to its preferred leader. A restart takes less.
+_BORROWED_S: Final = 60.0
 LEADERSHIP_LOST: Final = (
     "NOQUORUM the leader lost its majority before enough replicas had answered; the write may "
     "still take effect"
@@ -88,9 +90,13 @@ class Partition:
         is_full: too much of its log is uncommitted, so new commands wait.
     """
 
-    __slots__ = ("database", "first", "group", "is_closed", "is_full", "number", "slots", "term")
+    __slots__ = (
+        "database", "first", "group", "is_closed", "is_full", "number", "opened_at", "slots",
+        "term",
+    )  # fmt: skip
 
-    def __init__(self, group: Group, database: PartitionDatabase) -> None:
+    def __init__(self, group: Group, database: PartitionDatabase, opened_at: float) -> None:
+        self.opened_at = opened_at
         self.group = group
         self.number, self.term, self.first = group.number, group.term, group.first
         self.slots = group.slots
@@ -289,7 +295,7 @@ class Replicas:
 
     def _open(self, group: Group) -> None:
         database = self.partitions.open(group.log, group.slots.ranges)
-        partition = self.served[group.number] = Partition(group, database)
+        partition = self.served[group.number] = Partition(group, database, self._monotonic())
         self._set_slots(partition, partition)
 
     def _close(self, partition: Partition) -> None:
@@ -313,6 +319,15 @@ class Replicas:
         """Returns whether this node serves a partition, and log and map agree on its slots."""
         served = self.served.get(partition.number)
         return served is not None and served.slots == partition.slots
+
+    def find_borrowed(self) -> list[PartitionDatabase]:
+        """Returns the partitions that this node has recently begun to lead in place of another."""
+        own, since = (self.core.state.name,), self._monotonic() - _BORROWED_S
+        return [
+            partition.database
+            for partition in self.served.values()
+            if partition.opened_at > since and partition.group.members[:1] != own
+        ]
 
     def is_ahead_of_map(self, number: int) -> bool:
         """Returns whether this node's copy has split off slots that the map still gives to it."""

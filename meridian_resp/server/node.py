@@ -288,7 +288,8 @@ class Node:
             sync_wanted=self._sync_wanted,
             cluster=self.serving,
         )
-        self.value_loading = ValueLoading(keyspace, self.reactor)
+        find_borrowed = list if self.serving is None else self.serving.replicas.find_borrowed
+        self.value_loading = ValueLoading(keyspace, self.reactor, find_borrowed)
         self.expiry = Expiry(
             self.engine, keyspace, self.reactor, self.conditions, settings, io.monotonic
         )

@@ -16,7 +16,7 @@ from meridian_resp.keyspace.scanning import walk_in_slices
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
@@ -24,9 +24,21 @@ if TYPE_CHECKING:
 
 
 class ValueLoading:
-    """A task that loads values in slices between the ticks."""
+    """A task that loads values in slices between the ticks.
 
-    def __init__(self, keyspace: Keyspace, reactor: Reactor) -> None:
+    Args:
+        find_borrowed: returns the partitions that this node may lead only briefly. They are loaded
+            later, because they would cause evictions although the cluster has room.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        reactor: Reactor,
+        find_borrowed: Callable[[], Sequence[Database]],
+    ) -> None:
+        self._find_borrowed = find_borrowed
+        self._skipped: set[Database] = set()
         self._keyspace = keyspace
         self._reactor = reactor
         self._wakeup = Wakeup()
@@ -42,6 +54,11 @@ class ValueLoading:
 
     def resume(self) -> None:
         """Continues loading unless it is complete or must pause. Must be called periodically."""
+        if self._skipped:
+            self._skipped.intersection_update(self._keyspace.state.all_databases)
+            if not self._skipped.issubset(self._find_borrowed()):
+                self._skipped.clear()
+                self.wake()
         if self._keyspace.memory_limit.bytes_max and self._is_incomplete and not self._must_pause:
             self._wakeup.ring()
 
@@ -91,6 +108,9 @@ class ValueLoading:
     def _load_all(self) -> Iterator[bool]:
         """Yields True after each slice."""
         for database in list(self._keyspace.state.all_databases):
+            if database in self._find_borrowed():
+                self._skipped.add(database)
+                continue
             yield from self._load(database)
             yield True
 

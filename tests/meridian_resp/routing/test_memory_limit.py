@@ -9,6 +9,8 @@ from trio.abc import Clock
 from tests.harness.joined_servers import KEYS, JoinedServers
 
 A, B, C = KEYS.values()
+#: After this time, a node loads the partitions that it leads in place of another one.
+BORROWED_S = 60
 LIMIT = 40_000
 
 
@@ -36,6 +38,7 @@ async def test_a_cache_keeps_its_size_across_changes_of_leader(
     await limit(servers, policy)
     await fill("first")
     servers.kill(1)
+    await trio.sleep(BORROWED_S)
     await check()
     await fill("second")
     await servers.start(1)
@@ -113,7 +116,7 @@ async def test_a_new_leader_evicts_before_the_expiry_sweep_has_found_the_keys(
         await servers.ask(2, f"SET {{{B}}}{number} {'x' * 700}")
     servers[2].node.expiry.is_active = False
     servers.kill(1)
-    await trio.sleep(2)
+    await trio.sleep(BORROWED_S + 2)
     assert await servers.ask(2, f"SET {B} 1") == "OK"
     assert await servers.ask(2, "DBSIZE") < 50
 
@@ -140,3 +143,26 @@ async def test_changes_of_leader_do_not_grow_the_expiry_index(
         await servers.start(1)
         await servers.settle()
     assert len(servers[2].node.keyspace.expiry_index) <= 40
+
+
+@pytest.mark.parametrize("stopped", [(3,), (1, 2, 3)])
+@pytest.mark.parametrize(("away_s", "is_evicted"), [(20, False), (70, True)])
+async def test_a_restart_causes_evictions_only_if_a_node_stays_away(
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    stopped: tuple[int, ...],
+    away_s: int,
+    is_evicted: bool,
+) -> None:
+    await limit(servers, "allkeys-lru")
+    writes = [f"SET {{{key}}}{n} {'x' * 700}" for key in (A, B, C) for n in range(30)]
+    await servers.ask(4, *writes)
+    for number in stopped:
+        servers.kill(number)
+    for number in stopped[:-1]:
+        await servers.start(number)
+    await limit(servers, "allkeys-lru")
+    await trio.sleep(away_s)
+    await servers.start(3)
+    await servers.settle()
+    assert (len(await servers.ask(4, "KEYS *")) < len(writes)) == is_evicted

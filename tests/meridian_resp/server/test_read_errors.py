@@ -137,7 +137,7 @@ def test_a_read_error_of_a_long_command_is_reported_like_others() -> None:
 def test_maxmemory_covers_the_keys_after_a_damaged_block() -> None:
     server = with_damaged_table()
     server.reply("CONFIG SET maxmemory 100000 maxmemory-policy allkeys-lru")
-    trio.run(ValueLoading(server.keyspace, server.reactor).load)
+    trio.run(ValueLoading(server.keyspace, server.reactor, list).load)
     assert server.reply("DBSIZE") < 600
 
 

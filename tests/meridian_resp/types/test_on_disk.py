@@ -477,7 +477,7 @@ def test_a_hash_with_expiring_fields_is_loaded(server: Server) -> None:
 def test_with_maxmemory_a_collection_counts_whole_and_is_loaded(server: Server) -> None:
     server.keyspace.cache_bytes_max = 1 << 20
     server.reply("HSET h new v", "LLEN l", "CONFIG SET maxmemory 1gb")
-    trio.run(ValueLoading(server.keyspace, server.reactor).load)
+    trio.run(ValueLoading(server.keyspace, server.reactor, list).load)
     usage = parsed(server.ask(server.client, *[request("MEMORY", "USAGE", k) for k in "hstzlmx"]))
     assert server.keyspace.state.cache_bytes == sum(usage)
     assert server.reply("HGET h new") == "v" and is_whole(server, "h")
