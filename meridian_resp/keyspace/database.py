@@ -482,6 +482,8 @@ class KeyspaceState:
         self.databases: list[Database] = []
         #: The databases with cached values.
         self.all_databases: list[Database] = []
+        #: Partitions that this node has begun to lead, and whose expiring keys must be indexed.
+        self.unswept: set[Database] = set()
         #: In a cluster, the database of each slot (`Partitions.here`). Otherwise empty.
         self.by_slot: list[Database | None] = []
         #: The effects of the running command.

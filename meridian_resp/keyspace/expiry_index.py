@@ -1,6 +1,6 @@
 """An index of keys that expire soon, in buckets of 100 ms, with a size limit.
 
-Each bucket has a set of (keyspace id, key). An item may be outdated, because the key was changed
+Each bucket has a list of (keyspace id, key). An item may be outdated, because the key was changed
 or deleted, so the caller must look up the key. A full index keeps the earliest items. It asks for
 a sweep of storage when the first item that it has dropped is due, or earlier if it has room.
 """
@@ -11,7 +11,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-#: Maximum number of items in the index. Each takes about 130 bytes.
+#: Maximum number of items in the index. Each takes about 100 bytes.
 ITEMS_MAX: Final = 2_000_000
 BUCKET_MS: Final = 100
 #: Later than any bucket.
@@ -23,7 +23,7 @@ class ExpiryIndex:
 
     def __init__(self, items_max: int = ITEMS_MAX) -> None:
         self._items_max = items_max
-        self._buckets: dict[int, dict[tuple[int, bytes], None]] = {}
+        self._buckets: dict[int, list[tuple[int, bytes]]] = {}
         self._order = SortedList()
         self._size = 0
         #: The earliest bucket that lacks items.
@@ -44,11 +44,10 @@ class ExpiryIndex:
             self._take(last, 1)
         items = self._buckets.get(bucket)
         if items is None:
-            items = self._buckets[bucket] = {}
+            items = self._buckets[bucket] = []
             self._order.add(bucket)
-        count = len(items)
-        items[keyspace_id, key] = None  # each sweep adds all keys again
-        self._size += len(items) - count
+        items.append((keyspace_id, key))
+        self._size += 1
 
     def needs_sweep(self, now_ms: int) -> bool:
         """Returns whether keys are missing that are due next, or for which there is room."""
@@ -96,7 +95,8 @@ class ExpiryIndex:
 
     def _take(self, bucket: int, limit: int) -> list[tuple[int, bytes]]:
         items = self._buckets[bucket]
-        taken = [items.popitem()[0] for _ in range(min(limit, len(items)))][::-1]
+        taken = items[-limit:]
+        del items[-limit:]
         if not items:
             del self._buckets[bucket]
             self._order.remove(bucket)

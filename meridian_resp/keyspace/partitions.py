@@ -177,7 +177,7 @@ class Partitions:
         state.all_databases.append(database)
         self._set_slots(ranges, database)
         if database.expiring or log.is_estimate:
-            state.expiry_index.ask_for_sweep()
+            state.unswept.add(database)
         return database
 
     def _set_slots(self, ranges: Sequence[tuple[int, int]], database: Database | None) -> None:
@@ -192,6 +192,7 @@ class Partitions:
         state.garbage.extend(database.drop_cache())
         self.led.remove(database)
         state.all_databases.remove(database)
+        state.unswept.discard(database)
 
     def begin_reading(self, log: GroupLog) -> Database:
         """Returns the applied state of a replica for one command. Call `end_reading` afterwards.

@@ -189,12 +189,13 @@ def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
 
 
 def walk_expiring(
-    state: KeyspaceState, wanted_id: int, from_ms: int
+    state: KeyspaceState, wanted_id: int, from_ms: int, only: set[Database] | None = None
 ) -> Generator[None, None, None]:
     """Indexes, in slices, the keys that expire from `from_ms` on or have expiring fields.
 
     `wanted_id` is the keyspace id of a database. SWAPDB may give it to another one meanwhile.
-    After an error of storage, the walk continues with the next slot.
+    `only` limits the walk to these partitions. After an error of storage, the walk continues with
+    the next slot.
     """
     start: bytes | None = b""
     while start is not None:
@@ -206,6 +207,7 @@ def walk_expiring(
             (key, record, part.keyspace_id)
             for part, first, end in database.parts(start, SYSTEM_PREFIX)
             if part.log is None or part.expiring or part.log.is_estimate
+            if only is None or part in only
             for key, record in part.scan(first, end)
         )
         key = start

@@ -2,8 +2,9 @@
 
 Keys come from two sources. The expiry index (keyspace/expiry_index.py) has the keys whose expiry
 was set or read since the start. A sweep of storage finds all others and adds them to the index.
-The sweep runs once after the start, and again for the keys that a full index has dropped. Each
-deletion is a logged effect, so replicas and recovery do not depend on a clock.
+The sweep runs once after the start, for each partition that this node begins to lead, and again
+for the keys that a full index has dropped. Each deletion is a logged effect, so replicas and
+recovery do not depend on a clock.
 
 Hashes with expiring fields have an index of their own. They are processed one at a time, in
 slices, so at most one large hash is being loaded for this purpose.
@@ -209,10 +210,16 @@ class Expiry:
         """Runs one slice of the sweep; returns whether there are more."""
         keyspace = self._keyspace
         if self._sweep is None:
-            indexes = keyspace.expiry_index, keyspace.state.field_index
-            if not any(index.needs_sweep(keyspace.state.now_ms) for index in indexes):
+            state, indexes = keyspace.state, (keyspace.expiry_index, keyspace.state.field_index)
+            opened, state.unswept = state.unswept, set()
+            if any(index.needs_sweep(state.now_ms) for index in indexes):
+                from_ms = state.expiry_index.begin_sweep()
+                state.field_index.begin_sweep()
+                self._sweep = self._sweep_from(0 if opened else from_ms, None)
+            elif opened:
+                self._sweep = self._sweep_from(0, opened)  # the others would be indexed twice
+            else:
                 return False
-            self._sweep = self._sweep_all()
         try:
             next(self._sweep)
         except StopIteration:
@@ -221,8 +228,6 @@ class Expiry:
             keyspace.apply()
         return self._sweep is not None
 
-    def _sweep_all(self) -> Generator[None, None, None]:
-        from_ms = self._keyspace.expiry_index.begin_sweep()
-        self._keyspace.state.field_index.begin_sweep()
+    def _sweep_from(self, from_ms: int, only: set[Database] | None) -> Generator[None, None, None]:
         for keyspace_id in [one.keyspace_id for one in self._keyspace.databases if one.expiring]:
-            yield from walk_expiring(self._keyspace.state, keyspace_id, from_ms)
+            yield from walk_expiring(self._keyspace.state, keyspace_id, from_ms, only)

@@ -41,13 +41,13 @@ def test_a_full_index_keeps_the_earliest_and_asks_for_the_others_in_time(
     expiries: list[int], now_ms: int
 ) -> None:
     index, buckets = ExpiryIndex(items_max=4), sorted(at_ms // 100 for at_ms in expiries)
-    for number, at_ms in enumerate(expiries):
-        index.add(at_ms, 0, b"%d" % number)
+    for at_ms in expiries:
+        index.add(at_ms, 0, b"key")
     assert not index.needs_sweep(now_ms), "a sweep would find no room"
     assert [bucket for bucket, _, _ in iter(index.take_first, None)] == buckets[:4]
     assert index.needs_sweep(0) == (len(expiries) > 4)
-    for number in range(4):
-        index.add(now_ms + 100, 0, b"later%d" % number)
+    for _ in range(4):
+        index.add(now_ms + 100, 0, b"later")
     assert index.needs_sweep(now_ms) == any(one < now_ms // 100 for one in buckets[4:])
     index.begin_sweep()
     assert not index.needs_sweep(now_ms)

@@ -133,16 +133,15 @@ async def test_the_leader_refuses_a_transaction_whose_script_may_get_oom(
         assert await servers.ask(number, "MULTI", f"EVAL {script} 1 {B}", "EXEC") == ["OK"]
 
 
-async def test_changes_of_leader_do_not_grow_the_expiry_index(
+async def test_a_new_leader_indexes_only_the_expiring_keys_of_its_new_partition(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    await servers.ask(2, *[f"SETEX {{{key}}}{n} 9999 1" for key in (A, B) for n in range(20)])
-    for _ in range(3):
-        servers.kill(1)
-        await trio.sleep(3)
-        await servers.start(1)
-        await servers.settle()
-    assert len(servers[2].node.keyspace.expiry_index) <= 40
+    await servers.ask(2, *[f"SETEX {{{key}}}{n} 10 1" for key in (A, B) for n in range(20)])
+    servers.kill(1)
+    await trio.sleep(3)
+    assert len(servers[2].node.keyspace.expiry_index) == 40
+    await trio.sleep(8)
+    assert await servers.ask(2, "DBSIZE") == 0
 
 
 @pytest.mark.parametrize("stopped", [(3,), (1, 2, 3)])
