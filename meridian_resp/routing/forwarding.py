@@ -235,10 +235,6 @@ class Forwarding:
             self._end_parked(request, error(failure.text))
             return
         previous = request.find_previous()
-        if previous is not None and not request.is_write and _is_for_copies(message):
-            own = self._routing.find_own_copy(message.slot)
-            if own is not None and own == previous.route and own != request.refused_on:
-                route = own
         if route is None or (previous is not None and previous.route != route):
             return
         if route.peer.request_bytes < PEER_BYTES_MAX:
@@ -276,6 +272,15 @@ class Forwarding:
         if session.forwarded:
             self._waiting.add(session)
             raise NotYet
+
+    def require_no_own_read(self, session: Session, slot: int) -> None:
+        """Like `require_idle`, if the client's last request for a slot reads this node's copy.
+
+        A read at ONE behind such a request would otherwise go to the leader.
+        """
+        last = session.forwarded.get(slot)
+        if last is not None and last.route and last.route == self._routing.find_own_copy(slot):
+            self.require_idle(session)
 
     def abandon(self, request: Request) -> None:
         """Stops waiting for a request, which must not write, so that it delays no other one."""

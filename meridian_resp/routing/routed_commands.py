@@ -344,10 +344,13 @@ class RoutedCommands:
             level = "QUORUM"  # only the leader wakes blocked clients
         if level in ONE and _may_be_cached(command, context):
             level = "QUORUM"
-        if level in ONE and command.is_for_replicas and slot not in session.forwarded:
-            outcome = self._read_copy(command, context, arguments, slot)
-            if outcome is not None:
-                return outcome
+        if level in ONE and command.is_for_replicas:
+            if slot not in session.forwarded:
+                outcome = self._read_copy(command, context, arguments, slot)
+                if outcome is not None:
+                    return outcome
+            elif not _must_run_here(context):
+                self._forwarding.require_no_own_read(session, slot)
         if _must_run_here(context):
             raise CommandError(NOT_READY)
         is_redirected = session.is_direct or context.settings.cluster_redirects

@@ -108,6 +108,17 @@ async def test_a_read_of_several_slots_at_one_works_while_the_home_is_cut_off(
     assert replies == [["old", None], 1, "old"]
 
 
+async def test_a_large_read_behind_a_read_of_the_own_copy_does_not_block_the_node(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key = f"{{{KEY}}}hash"
+    await servers.ask(1, f"HSET {key} " + " ".join(f"field{n} v" for n in range(5000)))
+    await trio.sleep(1)
+    monkeypatch.setattr(servers[4].node, "finish_now", lambda _: pytest.fail("it loads at once"))
+    reads = ["CONSISTENCY ONE", f"EXISTS {key} {KEYS[2]}", f"HVALS {key}"]
+    assert await servers.connect(4).pipeline(*reads) == ["OK", 1, ["v"] * 5000]
+
+
 async def test_a_leader_shows_its_remote_copies(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
