@@ -3,6 +3,8 @@
 Runs after the start, after each change of the limit, and after values have left the cache. When
 the limit is reached, keys are evicted while loading continues. If no key may be evicted, loading
 pauses until there is room. So loading stays near the limit, however much data is on disk.
+
+A partition that this node leads in place of its preferred leader is loaded only after a minute.
 """
 
 from __future__ import annotations
