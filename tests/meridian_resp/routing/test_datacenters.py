@@ -119,6 +119,17 @@ async def test_a_large_read_behind_a_read_of_the_own_copy_does_not_block_the_nod
     assert await servers.connect(4).pipeline(*reads) == ["OK", 1, ["v"] * 5000]
 
 
+async def test_a_costly_json_path_in_several_slots_does_not_block_the_node(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key, members = f"{{{KEY}}}document", ",".join(f'"m{n}":[{n}]' for n in range(20_000))
+    assert await servers.ask(1, f"JSON.SET {key} $ {{{members}}}") == "OK"
+    await trio.sleep(1)
+    monkeypatch.setattr(servers[4].node, "finish_now", lambda _: pytest.fail("it is not sliced"))
+    reply = await servers.ask(4, f"CONSISTENCY ONE JSON.MGET {key} {KEYS[2]} $..[?(@==7)]")
+    assert reply == ["[7]", None]
+
+
 async def test_a_leader_shows_its_remote_copies(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
