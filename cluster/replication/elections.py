@@ -218,9 +218,9 @@ def take_vote_request(state: NodeState, link: Link, request: VoteRequest) -> Non
 
 
 def delay_hand_backs(state: NodeState, link: Link) -> None:
-    """Acts on a peer that has failed to take over or to lead, although it is connected.
+    """Delays hand-backs to a connected peer that has failed to take over or to lead.
 
-    Its disk or link is probably slow. Each attempt stops writes for seconds, so they become rarer.
+    Its disk or link is probably slow. Each attempt stops writes for seconds, so the delay grows.
     """
     if state.now >= link.hand_back_at:
         is_repeated = state.now < link.hand_back_at + _PROBATION_S

@@ -274,9 +274,10 @@ class Forwarding:
             raise NotYet
 
     def require_no_own_read(self, session: Session, slot: int) -> None:
-        """Like `require_idle`, if the client's last request for a slot reads this node's copy.
+        """Raises NotYet if the client's last request for a slot is reading this node's copy.
 
-        A read at ONE behind such a request would otherwise go to the leader.
+        The command runs again when all requests of the client have ended. It can then use the
+        copy too. If it were forwarded now, it would go to the leader.
         """
         last = session.forwarded.get(slot)
         if last is not None and last.route and last.route == self._routing.find_own_copy(slot):

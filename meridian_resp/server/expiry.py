@@ -215,9 +215,10 @@ class Expiry:
             if any(index.needs_sweep(state.now_ms) for index in indexes):
                 from_ms = state.expiry_index.begin_sweep()
                 state.field_index.begin_sweep()
+                # New partitions need all their keys. The others are then indexed twice.
                 self._sweep = self._sweep_from(0 if opened else from_ms, None)
             elif opened:
-                self._sweep = self._sweep_from(0, opened)  # the others would be indexed twice
+                self._sweep = self._sweep_from(0, opened)
             else:
                 return False
         try:
