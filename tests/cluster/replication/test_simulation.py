@@ -105,5 +105,12 @@ def test_planted_bugs_are_found(name: str) -> None:
     pytest.fail(f"{BUGS[name].seeds} histories passed without this rule: {BUGS[name].rule}")
 
 
+def test_needless_safety_copies_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("storage.group_log.TRIMMED_TERMS_MAX", 0)
+    with pytest.raises(AssertionError, match="needless safety copy"):
+        for seed in range(13, 100):
+            run_seed(seed)
+
+
 def test_an_idle_node_sends_each_peer_at_most_four_messages_a_second() -> None:
     assert 1 < idle.measure(nodes=10, partitions=100, seconds=3).messages_per_s <= 4

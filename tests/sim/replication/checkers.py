@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from itertools import pairwise
 
 from cluster.replication.configuration import Quorum, decode_configuration
-from storage.group_log import GroupLog
+from storage.group_log import TRIMMED_TERMS_MAX, GroupLog
 from tests.sim.replication.disk import Disk, Store
 from tests.sim.replication.server import Process, Request
 
@@ -108,7 +108,9 @@ class Checkers:
             if self._is_committed_kept and log.last_term:  # a remainder has term 0
                 self._see_applied(process.name, number, log.applied, log.term_at(log.applied))
             has_losses = self.ignored or self.has_old_copies or not self._is_committed_kept
-            if group.is_contradicted and not has_losses:
+            # After so many terms, the leader may no longer be able to compare the logs.
+            is_old = group.term - log.term_at(log.applied) > TRIMMED_TERMS_MAX
+            if group.is_contradicted and not has_losses and (group.has_proof or not is_old):
                 raise Violation(f"{process.name} wants a needless safety copy of group {number}")
 
     def _see_configuration(self, log: GroupLog, index: int, quorums: list[Quorum]) -> None:
