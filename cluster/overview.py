@@ -45,6 +45,8 @@ _LOST_MAJORITY = (
 )
 
 MoveState = Literal["queued", "splitting", "copying", "handing over"]
+#: Milliseconds by partition and node.
+_Lags = Mapping[tuple[int, NodeId], int]
 
 
 class PartitionState(Struct, frozen=True, kw_only=True):
@@ -120,14 +122,15 @@ def own_datacenters(state: NodeState) -> list[Datacenter]:
         return []
     current = state.layout.map
     led = [p for n, p in current.partitions.items() if n in state.copies and state.copies[n].first]
-    return _datacenters(current, led, [extend_report(state, NodeReport())])
+    report = NodeReport(partitions=tuple(PartitionReport(p.number, 0, 0, ()) for p in led))
+    return _datacenters(current, led, _lags({NodeId(state.name): extend_report(state, report)}))
 
 
 def _datacenters(
-    current: ClusterMap, partitions: Collection[MapPartition], reports: Collection[NodeReport]
+    current: ClusterMap, partitions: Collection[MapPartition], lags: _Lags
 ) -> list[Datacenter]:
-    """Returns the state of these partitions' remote copies, from the reports of their leaders."""
-    lags, found = _lags(reports), []
+    """Returns the state of these partitions' remote copies."""
+    found = []
     # A datacenter without members keeps its number of copies, for the nodes that replace them.
     names = {member.datacenter for member in current.members.values() if member.is_storage}
     for name in sorted(names.intersection(current.copies) - {current.home_datacenter}):
@@ -145,10 +148,14 @@ def _datacenters(
     return found
 
 
-def _lags(reports: Collection[NodeReport]) -> dict[tuple[int, NodeId], int]:
-    """Returns the lag of each remote copy that is in sync, by partition and node."""
-    remote = [copy for it in reports if isinstance(it, CopiesReport) for copy in it.remote]
-    return {(copy.number, copy.node): copy.lag_ms for copy in remote}
+def _lags(reports: Mapping[NodeId, NodeReport]) -> _Lags:
+    """Returns the lags of the leaders and of the remote copies that are in sync.
+
+    During a switchover, the leader's own copy is outside the home.
+    """
+    own = {(led.number, node): 0 for node, it in reports.items() for led in it.partitions}
+    remote = [c for it in reports.values() if isinstance(it, CopiesReport) for c in it.remote]
+    return own | {(copy.number, copy.node): copy.lag_ms for copy in remote}
 
 
 def _kept_copies(current: ClusterMap) -> list[str]:
@@ -193,7 +200,7 @@ class Overview:
         self._live = live
         self._has_reports = reports is not None
         self._reports = reports or {}
-        self._lags = _lags(self._reports.values())
+        self._lags = _lags(self._reports)
         self._led: dict[int, tuple[NodeId, PartitionReport]] = {}
         led = [(node, p) for node, report in (reports or {}).items() for p in report.partitions]
         # A deposed leader may still report. Its successor has more followers.
@@ -269,7 +276,7 @@ class Overview:
         return sentences
 
     def datacenters(self) -> list[Datacenter]:
-        return _datacenters(self._map, self._map.partitions.values(), self._reports.values())
+        return _datacenters(self._map, self._map.partitions.values(), self._lags)
 
     def moves(self, throttle_bytes_per_s: int = 0) -> Moves:
         """Returns the unfinished moves, the running ones first. A throttle of 0 means none."""

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots, AddMember, SetHome
 from cluster.metadata.loss import describe_loss
-from cluster.overview import Overview
+from cluster.overview import Overview, own_datacenters
 from cluster.placement.planning import make_cluster_plan
 from cluster.replication.messages import LaterTerm
 from cluster.replication.quorum_waits import WITH_REMOTE, need_of_copies
@@ -618,6 +618,19 @@ def test_a_move_in_the_old_home_keeps_the_old_copy_during_a_switchover() -> None
     script.stalled.clear()
     assert script.run_ticks(until=is_moved)
     assert script.checkers.logs(1).keys() == set("BE")
+
+
+def test_the_copy_of_the_leader_counts_as_in_sync_while_a_switchover_is_stuck() -> None:
+    script = Datacenters("EFG")
+    script.disks["G"].is_full = True
+    script.write(b"2")
+    assert script.maps.apply(SetHome("dc2"))
+    script.run_ticks(seconds=1)
+    assert script.leader() in "ABC"
+    current = script.maps.newest
+    shown = Overview(current, current.members, reports_of(script.processes)).datacenters()
+    own = own_datacenters(script.processes[script.leader()].core.state)
+    assert [(it.name, it.copies, it.in_sync) for it in (*shown, *own)] == [("dc1", 3, 3)] * 2
 
 
 def test_a_switchover_does_not_hold_up_the_move_off_a_node_that_cannot_catch_up() -> None:
