@@ -12,7 +12,7 @@ from cluster.replication.messages import Comparison
 from tools.ctl.cluster import Cluster, ClusterMap, cluster_of
 from tools.ctl.commands import add_command
 from tools.ctl.output import Failure, Line, plural
-from tools.ctl.progress import Pace
+from tools.ctl.progress import Pace, bar_of
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 COMPARE_TIMEOUT_S = 3600.0
 #: How long a leader or a replica may be missing before a partition is given up.
 MISSING_S = 5.0
+PROGRESS_INTERVAL_S = 2.0
 _SAFETY_COPIES = (
     "a node whose copy was different may have left DIR/safety-copy-N, which you must remove later"
 )
@@ -48,7 +49,7 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
     repairing: set[int] = set()
     # Only a new finding is progress. Those of an unstable cluster may alternate forever.
     seen: set[tuple[int, Comparison]] = set()
-    changed_at = pace.clock()
+    changed_at = shown_at = pace.clock()
     while True:
         for number in list(unfinished):
             found = unfinished[number] = cluster.document("REPAIR", number).shaped(Comparison)
@@ -60,6 +61,9 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
             elif found.equal and found.wrong and number not in repairing:
                 repairing.add(number)
                 yield _line(number, found, held.names)
+            if pace.clock() >= shown_at + PROGRESS_INTERVAL_S:
+                shown_at = pace.clock()
+                yield _progress(len(wanted) - len(unfinished), len(wanted))
         if not numbers:
             # A split may have taken slots from a partition before it was found equal.
             held = cluster.document("MAP").shaped(ClusterMap)
@@ -81,6 +85,14 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
     yield Line(
         f"all copies of {plural(len(wanted), 'partition')} are equal; {len(repairing)} repaired",
         {"partitions": len(wanted), "repaired": len(repairing)},
+    )
+
+
+def _progress(equal: int, total: int) -> Line:
+    return Line(
+        f"{bar_of(equal, total)} comparing: {equal} of {plural(total, 'partition')} found equal",
+        {"event": "progress", "phase": "repair", "equal": equal, "total": total},
+        is_progress=True,
     )
 
 

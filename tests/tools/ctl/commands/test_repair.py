@@ -40,7 +40,7 @@ class Answers:
 def run(*answers: Comparison) -> list[str]:
     pauses: list[float] = []
     pace = Pace(sleep=pauses.append, clock=lambda: sum(pauses))
-    return [line.text for line in repair(Answers(*answers), [7], pace)]
+    return [line.text for line in repair(Answers(*answers), [7], pace) if not line.is_progress]
 
 
 def test_it_waits_for_the_repair() -> None:
@@ -92,6 +92,15 @@ def test_it_ends_although_the_findings_keep_changing() -> None:
 def test_it_asks_again_if_the_leader_fails_during_a_long_comparison() -> None:
     answers = iter([Comparison(), EQUAL])
     assert "are equal" in Scripted(lambda _: next(answers), compare_s=60).run()[-1]
+
+
+@pytest.mark.parametrize(("compare_s", "shown"), [(0.01, []), (1, [2, 4]), (60, [1, 2, 3, 4])])
+def test_a_long_comparison_shows_its_progress(compare_s: float, shown: list[int]) -> None:
+    cluster = Scripted(lambda _: EQUAL, compare_s)
+    cluster.partitions = [1, 2, 3, 4]
+    assert [text.partition("] ")[2] for text in cluster.run()[:-1]] == [
+        f"comparing: {count} of 4 partitions found equal" for count in shown
+    ]
 
 
 def test_it_compares_partitions_that_are_split_off_meanwhile() -> None:
