@@ -193,7 +193,8 @@ def _timed_out(meeting: _Meeting) -> r.RequestRefused:
         return r.RequestRefused(text, is_unknown=True)
     return r.RequestRefused(
         f"ERR no other node answers at {', '.join(map(str, meeting.endpoints))}. Check the gossip "
-        "address, cluster-secret and the TLS settings, and that each node can reach the other"
+        "address, cluster-secret and the TLS settings, and that each node can reach the other. "
+        "A node with too old a build does not answer either; the log then names the versions"
     )
 
 
