@@ -29,7 +29,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "clock",
         "TTL, PTTL, EXPIRETIME, PEXPIRETIME, TIME, LASTSAVE",
         "its own clock; TIME in microseconds",
-        "its own clock; TIME in whole milliseconds, one reading for all commands of a tick",
+        "its own clock; TIME in whole milliseconds, one reading for many commands of a tick",
         "Two servers never read their clocks at the same instant. The tests allow for the time "
         "between the two requests.",
     ),
@@ -454,15 +454,15 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "redis.set_repl, TIME in a script",
         "chooses which writes are replicated; TIME goes on",
         "logs all writes of a script; TIME is the same during the whole script",
-        "A write that is not logged would be lost at the next start. All commands of a tick see "
-        "the same time.",
+        "A write that is not logged would be lost at the next start. The clock is not read during "
+        "a command.",
     ),
     KnownDifference(
         "expiry-during-exec",
         "a blocked pop, after a transaction that pushes to its key and outlasts the key's expiry",
         "stays blocked",
         "gets the element",
-        "Blocked clients are served in the tick of the transaction, which has one time.",
+        "Blocked clients are served right after the transaction, with its time.",
     ),
     KnownDifference(
         "store-over-another-type",

@@ -164,7 +164,7 @@ class Keyspace:
     # --- a tick ---
 
     def begin_tick(self, now_ms: int) -> None:
-        """Sets the time for all commands of the tick."""
+        """Sets the time for the next commands of the tick."""
         self.state.now_ms = now_ms
         floor = now_ms << 16
         if floor > self.state.version:

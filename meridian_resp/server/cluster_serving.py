@@ -1,8 +1,9 @@
 """The part of a tick that only cluster nodes have.
 
-    begin_tick   read the data connections, open and close partitions, run forwarded requests
-    ...          commands of this node's clients: executed here, or forwarded
-    commit       append, release replies that have their quorum, send one message to each peer
+    begin_tick      read the data connections, open and close partitions
+    run_forwarded   requests of other nodes
+    ...             commands of this node's clients: executed here, or forwarded
+    commit          append, release replies that have their quorum, send one message to each peer
 
 Changes of the map and broken links may be reported between two ticks. Then a tick is requested,
 because replies and messages are sent only at the end of a tick.
@@ -188,7 +189,7 @@ class ClusterServing:
     # --- a tick ---
 
     def begin_tick(self, events: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Reads the links and runs forwarded requests; returns the events of other sockets."""
+        """Reads the links; returns the events of other sockets."""
         self._excuse_pause(self._monotonic())
         others = []
         handles = self._peers.handles
@@ -201,11 +202,13 @@ class ClusterServing:
         if own.requests or own.replies:
             self._take(own, own.take_message([]))
         self.refresh()
+        return others
+
+    def run_forwarded(self) -> None:
         if self.execution.has_work:
             began_s = self._monotonic()
             self.execution.run()
             self.late_replies.count_forwarded(self._monotonic() - began_s)
-        return others
 
     def _take(self, peer: Peer, message: TickMessage) -> None:
         if message.feed:

@@ -188,7 +188,7 @@ class Reactor:
         self._follow_refusal()
         turns.pressure_s = self._engine.delay_s()
         if self._cluster is not None:
-            events = self._cluster.begin_tick(events)
+            events = self._serve_nodes(self._cluster, events)
             deadline = monotonic() + length_s
         if self._keyspace.ready:  # left by a pause, refused writes or an undone tick
             self._dispatcher.serve_blocked()
@@ -204,6 +204,7 @@ class Reactor:
         received, take = self.received, turns.take
         if not received:
             self._receive(events)
+        self._context.follow_clock(self._io.wall_ms())
         while received:
             session, data = received.popleft()
             take(session, data)
@@ -220,6 +221,17 @@ class Reactor:
         if self._long_commands.ended:
             self._long_commands.complete_ended(turns)
         self.end_tick()
+
+    def _serve_nodes(
+        self, cluster: ClusterServing, events: list[tuple[int, int]]
+    ) -> list[tuple[int, int]]:
+        """Reads the links and runs forwarded requests; returns the events of other sockets."""
+        others = cluster.begin_tick(events)
+        self._context.follow_clock(self._io.wall_ms())
+        cluster.run_forwarded()
+        if self._turns.run_queue:  # clients are read during a long script
+            self._context.follow_clock(self._io.wall_ms())
+        return others
 
     def _follow_refusal(self) -> None:
         refusal = self._engine.refusal
@@ -480,7 +492,7 @@ class Reactor:
             self.begin_tick()
             events = self._io.poll()
             if self._cluster is not None:
-                events = self._cluster.begin_tick(events)
+                events = self._serve_nodes(self._cluster, events)
                 self._long_commands.complete_ended(self._turns)
             for number, event in events:
                 ready = by_number.get(number)
