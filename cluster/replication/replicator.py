@@ -527,7 +527,8 @@ class Replicator:
         error = sender.append_tick(state, writes)
         if error is not None:
             failed += waits.fail_tick(state.tick)
-        if now >= state.timers_at:
+        are_timers_due = now >= state.timers_at
+        if are_timers_due:
             if now >= state.review_at and state.layout is not None:
                 self._review(state.layout)
             if self._fsync_change is not None:
@@ -537,7 +538,6 @@ class Replicator:
             pause_s = run_timers(state, waits)
             state.timers_at = min(now + pause_s, state.review_at)
             self._routine_at = now + state.options.keepalive_s
-            failed += waits.expire(state)
         # From here on, only a delayed split makes a replica stop following. Its `out_of_sync` is
         # read first, and the leader then ignores an `in_sync` in the same message.
         sender.note_sync(state)
@@ -548,6 +548,8 @@ class Replicator:
         if state.lost:
             failed += waits.fail(state, state.lost)
         released = waits.release(state)
+        if are_timers_due:  # after the release, so that the acknowledgements of this tick count
+            failed += waits.expire(state)
         if state.won or state.lost:
             sender.announce_leaderships(state)
         save = state.take_save()

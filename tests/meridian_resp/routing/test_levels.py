@@ -6,6 +6,7 @@ import errno
 
 import pytest
 import trio
+import trio.testing
 from msgspec.structs import replace
 from trio.abc import Clock
 
@@ -464,3 +465,19 @@ async def test_a_request_does_not_overtake_one_that_the_former_leader_will_refus
     await trio.sleep(0.1)
     servers.heal()
     assert await client.replies(2) == [1, 2]
+
+
+async def test_an_acknowledgement_in_the_tick_of_the_timeout_counts(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async with joined(quorum_timeout_ms=200) as servers:
+        client = servers.connect(1)
+        servers.held |= {(2, 1), (3, 1)}
+        client.send(f"SET {A} 1")
+        await trio.sleep(0.19)
+        assert await client.take() == []
+        servers.held.clear()
+        servers._deliver(servers.links[1, 2].other)
+        autojump_clock.jump(0.02)
+        servers[1].serving.replicas.core.state.timers_at = 0.0
+        assert await client.replies(1) == ["OK"]
