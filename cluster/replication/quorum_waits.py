@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import math
+from bisect import insort
 from collections import deque
 from collections.abc import Collection
 
@@ -148,7 +149,8 @@ class QuorumWaits:
     """All waiting replies of a node.
 
     New replies are queued in tick order. If the first acknowledgement does not release a reply, it
-    moves to a queue per group and need. Only the head of each queue is checked.
+    moves to a queue per group and need. These are in tick order too, so only the head of each
+    queue is checked.
     """
 
     def __init__(self) -> None:
@@ -211,7 +213,11 @@ class QuorumWaits:
         while needs:
             group, need = needs[-1]
             if not has_quorum(state, group, wait.tick, need):
-                self._blocked.setdefault((group, need), deque()).append(wait)
+                queue = self._blocked.setdefault((group, need), deque())
+                if queue and queue[-1].tick > wait.tick:  # it has waited for another need
+                    insort(queue, wait, key=lambda one: one.tick)
+                else:
+                    queue.append(wait)
                 return
             needs.pop()
         released.append(wait.place)

@@ -481,3 +481,22 @@ async def test_an_acknowledgement_in_the_tick_of_the_timeout_counts(
         autojump_clock.jump(0.02)
         servers[1].serving.replicas.core.state.timers_at = 0.0
         assert await client.replies(1) == ["OK"]
+
+
+async def test_a_reply_with_several_needs_does_not_wait_for_a_later_tick(
+    autojump_clock: Clock,
+) -> None:
+    """After the leader's fsync, each reply is in the queue of its last need."""
+    async with joined(quorum_timeout_ms=200, appendfsync=AppendFsync.ALWAYS) as servers:
+        earlier, later = servers.connect(1), servers.connect(1)
+        servers.held |= {(2, 1), (3, 1)}
+        earlier.send(f"CONSISTENCY ALL SET {A} 1", f"SET {A} 2")
+        await trio.sleep(0.02)
+        servers.held.add((1, 3))
+        later.send(f"CONSISTENCY ALL SET {A} 3")
+        for follower in (2, 3):
+            await trio.sleep(0.02)
+            servers.held.remove((follower, 1))
+            servers.wakeup.ring()
+        assert await earlier.replies(2) == ["OK", "OK"]
+        assert (await later.replies(1))[0].startswith("NOQUORUM needed 3 of 3 replicas, got 2")
