@@ -145,12 +145,33 @@ class History:
         self.server.pass_s(STEP_S)
         self.model.advance(self.server.io.wall_ms())
 
+    def change_before_a_stall(self) -> None:
+        """Makes a change and lets time pass. The next command is in the batch of that change."""
+        server, writer = self.server, self.server.connect()
+        command, _ = self.model.change(self.rng, server.io.wall_ms())
+        server.reactor.begin_tick()
+        server.node.turns.take(server.session(writer), request(*command))
+        if not server.session(writer).replies.ready:  # it needs more ticks
+            server.step()
+        for _ in range(self.rng.choice([1, 2, 8, 40])):
+            self.pass_time()
+        if self.rng.random() < 0.5:
+            self.read()
+        else:
+            self.change()
+        writer.reset()
+
+    def change(self) -> None:
+        command, expected = self.model.change(self.rng, self.server.io.wall_ms())
+        assert self.ask(*command) == expected, command
+        self.model.advance(self.server.io.wall_ms())
+
     def step(self) -> None:
         chance = self.rng.random()
-        if chance < 0.4:
-            command, expected = self.model.change(self.rng, self.server.io.wall_ms())
-            assert self.ask(*command) == expected, command
-            self.model.advance(self.server.io.wall_ms())
+        if chance < 0.08:
+            self.change_before_a_stall()
+        elif chance < 0.4:
+            self.change()
         elif chance < 0.6:
             self.read()
         elif chance < 0.82:
