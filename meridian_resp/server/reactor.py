@@ -171,7 +171,7 @@ class Reactor:
         return [] if self.received else self._io.poll(self._events_max)
 
     def begin_tick(self) -> None:
-        """Sets the time for everything in the tick, and whether it may write."""
+        """Sets the time at the start of the tick, and whether it may write."""
         self._turns.started_s = self._io.monotonic()
         self._context.begin_tick(self._io.wall_ms())
         self._follow_refusal()
@@ -229,7 +229,7 @@ class Reactor:
         others = cluster.begin_tick(events)
         self._context.follow_clock(self._io.wall_ms())
         cluster.run_forwarded()
-        if self._turns.run_queue:  # clients are read during a long script
+        if self._turns.run_queue or self._turns.parked:  # clients are read during a long script
             self._context.follow_clock(self._io.wall_ms())
         return others
 

@@ -9,10 +9,11 @@ import pytest
 from trio.testing import MockClock
 
 from meridian_resp.routing.forward_execution import ForwardExecution
+from meridian_resp.scripting.scripts import Scripts
 from meridian_resp.server.cluster_serving import ClusterServing
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.memory_io import MemoryConnection
-from tests.harness.simulated_server import SimulatedServer, line
+from tests.harness.simulated_server import SimulatedServer, line, request
 
 LOCK = f"SET {KEYS[1]} first NX PX 200"
 RIVAL = f"SET {KEYS[1]} second NX PX 200"
@@ -70,4 +71,31 @@ async def test_a_forwarded_request_that_is_read_late_in_a_tick(
 
     monkeypatch.setattr(ClusterServing, "begin_tick", read_late)
     assert await servers.ask(2, LOCK) == "OK"
+    assert await servers.ask(1, RIVAL) is None
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+async def test_a_request_that_is_read_during_a_forwarded_script(
+    servers: JoinedServers,
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    is_parked: bool,
+) -> None:
+    """The end of a pipeline is left for the next turn if its BUSY replies are large."""
+    client, node, interrupt = servers.connect(1), servers[1].node, Scripts.interrupt
+    await client.ask("CONFIG SET turn-commands-max 2")
+
+    def serve_late(scripts: Scripts) -> None:
+        monkeypatch.setattr(Scripts, "interrupt", lambda _: None)
+        autojump_clock.jump(STALL_S)
+        client.send(f"PING {'x' * 5000}", "PING", LOCK)
+        node.turns.pressure_s = 0.001 * is_parked
+        assert scripts.running is not None
+        scripts.running.serve_at_s = 0
+        interrupt(scripts)
+
+    monkeypatch.setattr(Scripts, "interrupt", serve_late)
+    monkeypatch.setattr("meridian_resp.server.turns.TURN_OUTPUT_BYTES_MAX", 0)
+    await servers.ask(2, request("EVAL", "for i = 1, 1e6 do end", 1, KEYS[1]))
+    assert (await client.replies(3))[-1] == "OK"
     assert await servers.ask(1, RIVAL) is None
