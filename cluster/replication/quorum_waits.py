@@ -246,16 +246,18 @@ class QuorumWaits:
         return failed
 
     def expire(self, state: NodeState) -> list[Failed]:
-        """Gives up the replies that have waited for too long."""
+        """Gives up the replies that have timed out. Call it after `fail` and `release`."""
         failed = []
         since_min = state.now - state.options.quorum_timeout_s
         for queue in self._queues():
             while queue and queue[0].since <= since_min and not _awaits_busy_peer(state, queue[0]):
                 wait = queue.popleft()
-                unmet = _unmet(state, wait, state.lost) or wait.needs
+                unmet = _unmet(state, wait, ()) or wait.needs
                 group, need = unmet[-1]
                 count = count_replicas(state, group, wait.tick, is_fsynced=need < 0)
                 needed = abs(need) % WITH_REMOTE
                 failure = Failed(wait.place, Failure.TIMEOUT, group, needed, count, unmet)
                 failed.append(failure)
+        if failed:
+            self._blocked = {key: queue for key, queue in self._blocked.items() if queue}
         return failed

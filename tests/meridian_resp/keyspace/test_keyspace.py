@@ -100,7 +100,7 @@ def test_versions_grow_with_every_effect() -> None:
 
 
 def test_versions_follow_the_clock() -> None:
-    """The upper 48 bits of a version are the tick's time when the clock is right."""
+    """The upper 48 bits of a version are the command's time when the clock is right."""
     keyspace = opened(MemoryStore())
     put(keyspace, keyspace.databases[0], b"k", b"1")
     assert keyspace.state.version >> 16 == NOW_MS
