@@ -151,6 +151,11 @@ class StorageOptions:
         return 2 * self.segment_bytes
 
     @property
+    def level0_tables_due(self) -> int:
+        """Number of level-0 tables that starts a compaction, before back-pressure begins."""
+        return min(self.level0_compaction_tables, self.level0_tables_slow)
+
+    @property
     def table_bytes(self) -> int:
         return self.table_bytes_override or self.table_size_mb * MEGABYTE
 

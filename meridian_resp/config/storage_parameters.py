@@ -83,7 +83,8 @@ class StorageParameters(SearchParameters):
     )
     level0_compaction_tables: int = integer(
         "level0-compaction-tables", 4, 2, 1000, Section.STORAGE,
-        "Number of tables in level 0 that starts a compaction into level 1.",
+        "Number of tables in level 0 that starts a compaction into level 1. It starts at"
+        " level0-tables-slow if that is less.",
         change=Change.NEVER,
     )
     level0_tables_slow: int = integer(

@@ -1,6 +1,6 @@
 """Picks the next compaction: a pure function of the layout, the options and the busy tables.
 
-*Leveled.* The score of level 0 is its number of tables divided by `level0_compaction_tables`. The
+*Leveled.* The score of level 0 is its number of tables divided by `level0_tables_due`. The
 score of a deeper level is its size divided by its target size (640 MB, ten times more per level).
 The level with the highest score is compacted if the score is at least 1. From level 0, all tables
 are merged with the tables that they overlap in level 1. From a deeper level, one table is merged
@@ -184,7 +184,7 @@ def clear(
 
 def scores(version: Version, options: StorageOptions) -> list[LevelScore]:
     """Returns the score of every level that can be compacted, most urgent first."""
-    found = [LevelScore(0, len(version.level(0)) / options.level0_compaction_tables)]
+    found = [LevelScore(0, len(version.level(0)) / options.level0_tables_due)]
     if options.compaction is CompactionStrategy.LEVELED:
         for level in range(1, options.levels_max - 1):
             bound = options.level_bytes_max(level)
@@ -243,7 +243,7 @@ class _Planner:
     def tiered(self) -> CompactionJob | None:
         """Returns the job that merges level 0 with the following runs that are not larger."""
         level0 = self._version.level(0)
-        if len(level0) < self._options.level0_compaction_tables:
+        if len(level0) < self._options.level0_tables_due:
             return None
         inputs = [InputTable(0, table) for table in level0]
         total = sum(table.size for table in level0)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from storage.compaction.job import CompactionJob, JobResult
 from storage.compaction.picker import pick, scores
+from storage.compaction.pressure import delay_s
 from storage.keys import KeyRange, element_key, metadata_key
 from storage.manifest.edit import AddedTable, VersionEdit
 from storage.manifest.log import ManifestState
@@ -134,6 +135,14 @@ def test_compaction_finishes_for_every_layout(options, given_flushes):
     assert len(store.state.version.level(0)) < options.level0_compaction_tables
     if options is LEVELED:
         assert all(part.score < 1 for part in scores(store.state.version, options))
+
+
+@pytest.mark.parametrize("options", [LEVELED, TIERED], ids=["leveled", "tiered"])
+def test_writers_are_not_slowed_while_no_compaction_is_due(options):
+    store = Store(evolve(options, level0_compaction_tables=100))
+    while store.pick() is None:
+        assert delay_s(0, len(store.state.version.level(0)), store.options) == 0
+        store.flush(0, 99, 100, 0)
 
 
 @given(flushes, st.integers(0, 2**32))
