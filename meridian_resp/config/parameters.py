@@ -149,7 +149,8 @@ class Parameters(StorageParameters):
 
     databases: int = integer(
         "databases", 16, 1, INT32_MAX, Section.LIMITS,
-        "Number of databases that SELECT can choose.", change=Change.NEVER,
+        "Number of databases that SELECT can choose. Each takes about 40 KB of memory, even if it"
+        " is empty.", change=Change.NEVER,
     )
     maxclients: int = integer(
         "maxclients", 10000, 1, 2**32 - 1, Section.LIMITS,

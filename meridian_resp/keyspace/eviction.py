@@ -115,11 +115,12 @@ class Eviction:
             if key in database.hot[hash(key) & SHARD_MASK]
         }
         total = 0
-        for _ in range(2 * shards):
+        end = self._at + 2 * shards
+        while self._at < end:
             index, shard = divmod(self._at % shards, SHARDS)
             database = self._databases[index]
-            if not database.is_settled(shard):
-                self._at = (self._at + 1) % shards
+            if not database.cache_bytes or not database.is_settled(shard):
+                self._at += 1 if database.cache_bytes else SHARDS - shard
                 continue
             cold = database.cold[shard]
             size = evicted = 0
@@ -153,7 +154,8 @@ class Eviction:
                 break
             if database.hot[shard]:
                 database.rotate(shard)
-            self._at = (self._at + 1) % shards
+            self._at += 1
+        self._at %= shards
         return total
 
 

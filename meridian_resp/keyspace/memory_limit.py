@@ -242,9 +242,15 @@ class MemoryLimit:
         shards = SHARDS * len(databases)
         taken: list[Place] = []
         skipped = 0
-        for _ in range(2 * shards):
+        visits = 0
+        while visits < 2 * shards:
             index, shard = divmod(self._at % shards, SHARDS)
             database = databases[index]
+            step = 1 if database.cache_bytes else SHARDS - shard
+            visits += step
+            if not database.cache_bytes:
+                self._at = (self._at + step) % shards
+                continue
             cold = database.cold[shard]
             while cold:
                 for key, live in list(islice(cold.items(), _KEYS_PER_STEP)):

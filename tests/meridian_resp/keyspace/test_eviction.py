@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from meridian_resp.config.choices import EvictionPolicy
 from tests.harness.memory_store import MemoryStore
 from tests.meridian_resp.keyspace.test_keyspace import opened, put
 
@@ -40,3 +43,19 @@ def test_what_a_tick_adds_beyond_the_limit_is_evicted_in_the_next() -> None:
         keyspace.commit()
         keyspace.trim()
         assert keyspace.state.cache_bytes <= grown / 2 + 100_000
+
+
+@pytest.mark.parametrize("has_memory_limit", [False, True])
+def test_eviction_skips_the_shards_of_empty_databases(has_memory_limit: bool) -> None:
+    keyspace = opened(MemoryStore(), cache_bytes_max=100_000)
+    if has_memory_limit:
+        keyspace.memory_limit.set(100_000, EvictionPolicy.ALLKEYS_LRU)
+    used = keyspace.databases[2]
+    for database in keyspace.databases:
+        if database is not used:
+            database.cold = []  # a visit raises IndexError
+    for number in range(100):
+        put(keyspace, used, b"key:%d" % number, b"v" * 10_000)
+        keyspace.commit()
+        keyspace.trim()
+    assert 50_000 < keyspace.state.cache_bytes < 120_000
