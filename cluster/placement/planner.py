@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property, lru_cache
 
 from cluster.identity import NodeId
 from cluster.placement.domains import Domains
@@ -58,6 +59,12 @@ def place_replicas(
     return {number: tuple(held) for number, held in layout.held.items()}
 
 
+@lru_cache(maxsize=4)
+def _ring_of(nodes: tuple[RingNode, ...]) -> Ring:
+    """With large weights, building a ring blocks the node for longer than an election timeout."""
+    return Ring(nodes)
+
+
 class _Layout:
     """The replicas of one datacenter while they are planned."""
 
@@ -76,9 +83,13 @@ class _Layout:
         self.leaders = set(self.of_node).difference(followers) or set(self.of_node)
         self.shares = self.domains.shares(len(partitions))
         self.bounds = {node: Bounds.around(share) for node, share in self.shares.items()}
-        self._ring = Ring(nodes)
+        self._nodes = tuple(nodes)
         self._changes: dict[int, int] = dict.fromkeys(partitions, 0)
         self._salts = {node.node: place_of(node.node) for node in nodes}
+
+    @cached_property
+    def _ring(self) -> Ring:
+        return _ring_of(self._nodes)
 
     def keep(self, old: Mapping[int, Iterable[NodeId]]) -> None:
         """Keeps the replicas that are still allowed, with an eligible leader first."""

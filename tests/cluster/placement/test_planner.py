@@ -147,3 +147,20 @@ def test_a_hundred_nodes_are_planned() -> None:
     nodes = [node_at(i, i % 10, i, WEIGHTS[i % 3]) for i in range(100)]
     partitions = tuple(range(1600))
     check(planned(nodes, partitions=partitions), nodes, partitions)
+
+
+def test_a_ring_is_built_once_and_only_for_missing_replicas(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    built: list[float] = []
+
+    def count(weight: float, per_weight: int) -> int:
+        built.append(weight)
+        return per_weight
+
+    monkeypatch.setattr("cluster.ring.virtual_nodes", count)
+    nodes = [node_at(number, 0, number, weight=999.5) for number in range(4)]
+    plan = place_replicas(nodes[:3], dict.fromkeys(PARTITIONS, ()), 3)
+    assert place_replicas(nodes[:3], dict.fromkeys(PARTITIONS, ()), 3) == plan
+    assert place_replicas(nodes, plan, 3) != plan
+    assert len(built) == 3
