@@ -122,8 +122,8 @@ def own_datacenters(state: NodeState) -> list[Datacenter]:
         return []
     current = state.layout.map
     led = [p for n, p in current.partitions.items() if n in state.copies and state.copies[n].first]
-    report = NodeReport(partitions=tuple(PartitionReport(p.number, 0, 0, ()) for p in led))
-    return _datacenters(current, led, _lags({NodeId(state.name): extend_report(state, report)}))
+    leaders = {partition.number: NodeId(state.name) for partition in led}
+    return _datacenters(current, led, _lags([extend_report(state, NodeReport())], leaders))
 
 
 def _datacenters(
@@ -148,13 +148,13 @@ def _datacenters(
     return found
 
 
-def _lags(reports: Mapping[NodeId, NodeReport]) -> _Lags:
+def _lags(reports: Collection[NodeReport], leaders: Mapping[int, NodeId]) -> _Lags:
     """Returns the lags of the leaders and of the remote copies that are in sync.
 
     During a switchover, the leader's own copy is outside the home.
     """
-    own = {(led.number, node): 0 for node, it in reports.items() for led in it.partitions}
-    remote = [c for it in reports.values() if isinstance(it, CopiesReport) for c in it.remote]
+    own = dict.fromkeys(leaders.items(), 0)
+    remote = [copy for it in reports if isinstance(it, CopiesReport) for copy in it.remote]
     return own | {(copy.number, copy.node): copy.lag_ms for copy in remote}
 
 
@@ -200,12 +200,13 @@ class Overview:
         self._live = live
         self._has_reports = reports is not None
         self._reports = reports or {}
-        self._lags = _lags(self._reports)
         self._led: dict[int, tuple[NodeId, PartitionReport]] = {}
         led = [(node, p) for node, report in (reports or {}).items() for p in report.partitions]
         # A deposed leader may still report. Its successor has more followers.
         for node, report in sorted(led, key=lambda pair: len(pair[1].in_sync)):
             self._led[report.number] = node, report
+        leaders = {number: node for number, (node, _) in self._led.items()}
+        self._lags = _lags(self._reports.values(), leaders)
         self._divide_parents()
         self.partitions = [self._state(partition) for partition in current.partitions.values()]
 

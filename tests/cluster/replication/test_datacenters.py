@@ -8,6 +8,7 @@ from itertools import repeat
 import pytest
 from msgspec.structs import replace
 
+from cluster.identity import NodeId
 from cluster.metadata.commands import AcceptLoss, AcceptLossOfSlots, AddMember, SetHome
 from cluster.metadata.loss import describe_loss
 from cluster.overview import Overview, own_datacenters
@@ -15,7 +16,7 @@ from cluster.placement.planning import make_cluster_plan
 from cluster.replication.messages import LaterTerm
 from cluster.replication.quorum_waits import WITH_REMOTE, need_of_copies
 from cluster.replication.remote import extend_report
-from cluster.reports import NodeReport
+from cluster.reports import NodeReport, PartitionReport
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind
 from storage.errors import WriteRefusedError
@@ -631,6 +632,19 @@ def test_the_copy_of_the_leader_counts_as_in_sync_while_a_switchover_is_stuck() 
     shown = Overview(current, current.members, reports_of(script.processes)).datacenters()
     own = own_datacenters(script.processes[script.leader()].core.state)
     assert [(it.name, it.copies, it.in_sync) for it in (*shown, *own)] == [("dc1", 3, 3)] * 2
+
+
+def test_the_copy_of_a_deposed_leader_does_not_count_as_in_sync() -> None:
+    script = Datacenters("EFG")
+    script.isolate("A")
+    assert script.maps.apply(SetHome("dc2"))
+    assert script.run_ticks(until=lambda: script.leads("E"))
+    script.run_ticks(seconds=0.2)
+    current = script.maps.newest
+    reports, deposed = reports_of(script.processes), NodeId("A")
+    reports[deposed] = NodeReport(partitions=(PartitionReport(1, 0, 0, (deposed,)),))
+    overview = Overview(current, current.members, reports)
+    assert overview.degraded() == ["datacenter dc1 has 2 of 3 copies in sync"]
 
 
 def test_a_switchover_does_not_hold_up_the_move_off_a_node_that_cannot_catch_up() -> None:
