@@ -67,6 +67,7 @@ class StorageOptions:
         level0_tables_slow: number of level-0 tables at which back-pressure begins.
         level0_tables_stop: number of level-0 tables at which back-pressure is at its maximum.
         level0_compaction_tables: number of level-0 tables that triggers a compaction into level 1.
+            `level0_tables_slow` applies if it is less.
         table_size_mb: target size of the tables written by compaction.
         level1_size_mb: target size of level 1. Every further level is `level_ratio` times larger.
         level_ratio: size ratio of consecutive levels.

@@ -269,7 +269,7 @@ class Context:
         self.commands = commands
         self.server = server
         self.random = rng
-        #: Unix milliseconds, the same for all commands of a tick.
+        #: Unix milliseconds. It may advance within a tick, but not during a command.
         self.now_ms = 0
         self.ticks = 0
         #: The client whose script is running. `session` is then that of the script.
