@@ -56,6 +56,9 @@ _PIECES_PER_CALL: Final = 8
 #: Limit for concurrent transfers in each direction.
 TRANSFERS_MAX: Final = 2
 _POLL_S: Final = 0.25
+#: The pause after each try of a waiting snapshot. Without it, many such tries take all the time,
+#: and the snapshots that they wait for are never requested.
+_WAITING_PAUSE_S: Final = 0.2
 _REPEAT_S: Final = 2.0
 #: While the connection lasts, missing pieces are probably queued, and a repetition would only add
 #: to that queue. So they are requested again only after this long without a piece.
@@ -152,8 +155,9 @@ class Transfers:
         #: The last error of each group that still needs a snapshot.
         self._troubles: dict[Group, str] = {}
         self._failing_since = 0.0
-        #: Complete snapshots that wait for others. They are tried again like failed transfers.
+        #: Complete snapshots that wait for others. They are tried again in turn.
         self._waiting: dict[Need, Transfer] = {}
+        self._waiting_due_at = float("-inf")
         self._retry_at: dict[int, float] = {}
         self._count_wakeup = Wakeup()
         self._reclaim_wakeup = Wakeup()
@@ -343,20 +347,25 @@ class Transfers:
             if need.group.number not in self.receiving
             and self._retry_at.get(need.group.number, now) <= now
         ]
+        due = set(needs) if self._waiting_due_at <= now else ()
+        needs = [need for need in needs if need not in self._waiting]
+        for need in self._waiting:
+            if need in due and installs.has_room(state, need, self._waiting):
+                self._begin_receiving(nursery, self._waiting.pop(need), need)
+                break
         while needs and len(self.receiving) < TRANSFERS_MAX:
             # A node makes one snapshot at a time, so two senders are faster than one.
             busy = {transfer.peer for transfer in self.receiving.values()}
             need = next((need for need in needs if need.leader not in busy), needs[0])
             needs.remove(need)
             if installs.has_room(state, need, self._waiting):
-                number = need.group.number
-                if need in self._waiting:
-                    transfer = self._waiting.pop(need)
-                else:
-                    token = state.random.getrandbits(62)
-                    transfer = Transfer(token, number, need.term, need.leader)
-                self.receiving[number] = transfer
-                nursery.start_soon(self._receive, transfer, need)
+                token = state.random.getrandbits(62)
+                transfer = Transfer(token, need.group.number, need.term, need.leader)
+                self._begin_receiving(nursery, transfer, need)
+
+    def _begin_receiving(self, nursery: trio.Nursery, transfer: Transfer, need: Need) -> None:
+        self.receiving[transfer.group] = transfer
+        nursery.start_soon(self._receive, transfer, need)
 
     async def _receive(self, transfer: Transfer, need: Need) -> None:
         pause_s = self._state.options.retry_s
@@ -453,6 +462,7 @@ class Transfers:
         snapshots = {one: it.snapshot for one, it in waiting.items() if it.snapshot is not None}
         install = installs.begin_install(state, need, {n: it.state for n, it in snapshots.items()})
         if install is None:
+            self._waiting_due_at = trio.current_time() + _WAITING_PAUSE_S
             return True
         parts = [waiting.pop(one) for one in install.needs]
         damaged = [one.group for one in install.needs if one.group.is_damaged]

@@ -7,6 +7,7 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from random import Random
+from typing import Any
 
 import pytest
 import trio
@@ -16,7 +17,7 @@ from trio.testing import MockClock
 from cluster import transfers
 from cluster.identity import Endpoint
 from cluster.metadata.values import MapMember
-from cluster.replication import copies
+from cluster.replication import copies, installs
 from cluster.replication.copies import Adopted
 from cluster.replication.messages import (
     FileData,
@@ -382,6 +383,41 @@ async def test_the_snapshot_of_one_part_of_a_split_waits_for_the_other(
         held.clear()
         await pair.run_until(lambda: b.transfers.installed == 5 and b.records() == a.records())
         assert b.transfers.received_bytes - before < 2 * waiting, "nothing is sent twice"
+
+
+async def test_waiting_snapshots_do_not_hold_up_the_missing_parts_of_their_split(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With many parts, or on a busy node, trying all of them takes longer than `retry_s`."""
+    begin_install = installs.begin_install
+
+    def begin_slowly(*arguments: Any) -> installs.Install | None:
+        autojump_clock.jump(0.3)
+        return begin_install(*arguments)
+
+    async with running() as pair:
+        a, b, maps = pair.a, pair.b, pair.maps
+        pair.want("A")
+        copied = {
+            n: replace(p, placements=(*p.placements, ("far", ("B",))))
+            for n, p in maps.newest.partitions.items()
+        }
+        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
+        maps.change(partitions=copied, members=members, settings={"copies far": "1"})
+        await pair.run_until(lambda: b.transfers.installed == 3)
+        pair.change = lambda _: LaterTerm(1, 0)
+        for number in (1, 1, 4):
+            maps.split(number)
+            await pair.run_until(lambda: all(p.voters for p in maps.newest.partitions.values()))
+        await pair.write([(key(0), encode_string(2, b"new"))])
+        await a.engine.flush()
+        a.core.groups[1].log.forget(a.core.groups[1].log.applied)
+        monkeypatch.setattr(installs, "begin_install", begin_slowly)
+        b.core.state.options = ReplicationOptions(retry_s=0.1)
+        pair.change = lambda message: message
+        pair.connect()
+        await pair.run_until(lambda: b.transfers.installed == 3 + 4)
+        await pair.run_until(lambda: b.records() == a.records())
 
 
 @pytest.mark.parametrize("work", ["make", "count_error"])
