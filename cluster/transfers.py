@@ -185,6 +185,9 @@ class Transfers:
                     self._decline_leadership()  # a snapshot may wait for that flush
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
+                # One more than the limit, because downloads may take every place for a long time.
+                if self._waiting and len(self.receiving) <= TRANSFERS_MAX:
+                    self._retry_waiting(nursery)
                 for number in state.installing.keys() & self.receiving.keys():
                     self.receiving[number].wakeup.ring()  # its journal record may be durable now
                 self._count_wakeup.ring()
@@ -340,19 +343,8 @@ class Transfers:
     # The receiver.
 
     def _start_receiving(self, nursery: trio.Nursery) -> None:
-        state, now = self._state, trio.current_time()
-        needs = [
-            need
-            for need in copies.find_needs(state)
-            if need.group.number not in self.receiving
-            and self._retry_at.get(need.group.number, now) <= now
-        ]
-        due = set(needs) if self._waiting_due_at <= now else ()
-        needs = [need for need in needs if need not in self._waiting]
-        for need in self._waiting:
-            if need in due and installs.has_room(state, need, self._waiting):
-                self._begin_receiving(nursery, self._waiting.pop(need), need)
-                break
+        state = self._state
+        needs = [need for need in self._find_due_needs() if need not in self._waiting]
         while needs and len(self.receiving) < TRANSFERS_MAX:
             # A node makes one snapshot at a time, so two senders are faster than one.
             busy = {transfer.peer for transfer in self.receiving.values()}
@@ -362,6 +354,24 @@ class Transfers:
                 token = state.random.getrandbits(62)
                 transfer = Transfer(token, need.group.number, need.term, need.leader)
                 self._begin_receiving(nursery, transfer, need)
+
+    def _retry_waiting(self, nursery: trio.Nursery) -> None:
+        if trio.current_time() < self._waiting_due_at:
+            return
+        due = set(self._find_due_needs())
+        for need in self._waiting:
+            if need in due and installs.has_room(self._state, need, self._waiting):
+                self._begin_receiving(nursery, self._waiting.pop(need), need)
+                return
+
+    def _find_due_needs(self) -> list[Need]:
+        now = trio.current_time()
+        return [
+            need
+            for need in copies.find_needs(self._state)
+            if need.group.number not in self.receiving
+            and self._retry_at.get(need.group.number, now) <= now
+        ]
 
     def _begin_receiving(self, nursery: trio.Nursery, transfer: Transfer, need: Need) -> None:
         self.receiving[transfer.group] = transfer

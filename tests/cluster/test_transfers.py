@@ -420,6 +420,51 @@ async def test_waiting_snapshots_do_not_hold_up_the_missing_parts_of_their_split
         await pair.run_until(lambda: b.records() == a.records())
 
 
+async def test_downloads_do_not_hold_up_a_waiting_snapshot(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its partition may have lost its majority, and is then not served until the installation."""
+    begin_install, make = installs.begin_install, Snapshots.make
+    tries: list[float] = []
+
+    def refuse_once(state: Any, need: copies.Need, received: Any) -> installs.Install | None:
+        if need.group.number == 1:
+            tries.append(trio.current_time())
+            if len(tries) == 1:
+                return None
+        return begin_install(state, need, received)
+
+    async def make_slowly(*arguments: Any) -> Any:
+        await trio.sleep(5)
+        return await make(*arguments)
+
+    async with running() as pair:
+        a, b, maps = pair.a, pair.b, pair.maps
+        pair.want("A")
+        copied = {
+            n: replace(p, placements=(*p.placements, ("far", ("B",))))
+            for n, p in maps.newest.partitions.items()
+        }
+        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
+        maps.change(partitions=copied, members=members, settings={"copies far": "1"})
+        await pair.run_until(lambda: b.transfers.installed == 3)
+        pair.change = lambda _: LaterTerm(1, 0)
+        for number in (2, 2, 4):
+            maps.split(number)
+            await pair.run_until(lambda: all(p.voters for p in maps.newest.partitions.values()))
+        await pair.write([(key(0), encode_string(2, b"new"))])
+        await a.engine.flush()
+        for number in (1, 2):
+            a.core.groups[number].log.forget(a.core.groups[number].log.applied)
+        monkeypatch.setattr(installs, "begin_install", refuse_once)
+        monkeypatch.setattr(Snapshots, "make", make_slowly)
+        pair.change = lambda message: message
+        pair.connect()
+        await pair.run_until(lambda: len(tries) == 2)
+        assert tries[1] - tries[0] < 3
+        await pair.run_until(lambda: b.records() == a.records())
+
+
 @pytest.mark.parametrize("work", ["make", "count_error"])
 async def test_work_that_a_split_interrupts_is_repeated_without_an_alarm(
     autojump_clock: MockClock,
