@@ -158,6 +158,29 @@ class Pair:
         self.a.writes.append(Write(self.a.core.groups[1], 2, effects, counts))
         await self.run_until(lambda: not self.a.writes)
 
+    async def make_remote_copies(self) -> None:
+        """Leaves A as the only voter, and gives B a remote copy of each partition."""
+        self.want("A")
+        copied = {
+            n: replace(p, placements=(*p.placements, ("far", ("B",))))
+            for n, p in self.maps.newest.partitions.items()
+        }
+        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
+        self.maps.change(partitions=copied, members=members, settings={"copies far": "1"})
+        await self.run_until(lambda: self.b.transfers.installed == 3)
+
+    async def miss_splits(self, *numbers: int) -> None:
+        """Cuts B off, and splits these partitions. B then needs snapshots of them and of 1."""
+        self.change, maps = lambda _: LaterTerm(1, 0), self.maps
+        for number in numbers:
+            maps.split(number)
+            await self.run_until(lambda: all(p.voters for p in maps.newest.partitions.values()))
+        await self.write([(key(0), encode_string(2, b"new"))])
+        await self.a.engine.flush()
+        for number in (1, numbers[0]):
+            log = self.a.core.groups[number].log
+            log.forget(log.applied)
+
 
 @asynccontextmanager
 async def running() -> AsyncIterator[Pair]:
@@ -338,14 +361,7 @@ async def test_the_snapshot_of_one_part_of_a_split_waits_for_the_other(
 ) -> None:
     async with running() as pair:
         a, b, maps = pair.a, pair.b, pair.maps
-        pair.want("A")
-        copied = {
-            n: replace(p, placements=(*p.placements, ("far", ("B",))))
-            for n, p in maps.newest.partitions.items()
-        }
-        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
-        maps.change(partitions=copied, members=members, settings={"copies far": "1"})
-        await pair.run_until(lambda: b.transfers.installed == 3)
+        await pair.make_remote_copies()
         old, held = b.records(), {"B"}
         pair.change = lambda message: message if not held else LaterTerm(1, 0)
         maps.split(1)
@@ -396,28 +412,33 @@ async def test_waiting_snapshots_do_not_hold_up_the_missing_parts_of_their_split
         return begin_install(*arguments)
 
     async with running() as pair:
-        a, b, maps = pair.a, pair.b, pair.maps
-        pair.want("A")
-        copied = {
-            n: replace(p, placements=(*p.placements, ("far", ("B",))))
-            for n, p in maps.newest.partitions.items()
-        }
-        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
-        maps.change(partitions=copied, members=members, settings={"copies far": "1"})
-        await pair.run_until(lambda: b.transfers.installed == 3)
-        pair.change = lambda _: LaterTerm(1, 0)
-        for number in (1, 1, 4):
-            maps.split(number)
-            await pair.run_until(lambda: all(p.voters for p in maps.newest.partitions.values()))
-        await pair.write([(key(0), encode_string(2, b"new"))])
-        await a.engine.flush()
-        a.core.groups[1].log.forget(a.core.groups[1].log.applied)
+        a, b = pair.a, pair.b
+        await pair.make_remote_copies()
+        await pair.miss_splits(1, 1, 4)
         monkeypatch.setattr(installs, "begin_install", begin_slowly)
         b.core.state.options = ReplicationOptions(retry_s=0.1)
         pair.change = lambda message: message
         pair.connect()
         await pair.run_until(lambda: b.transfers.installed == 3 + 4)
         await pair.run_until(lambda: b.records() == a.records())
+
+
+async def test_waiting_snapshots_are_tried_only_a_few_times_a_second(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A try blocks the node for a time that grows with the number of waiting snapshots."""
+    tries: list[float] = []
+    async with running() as pair:
+        await pair.make_remote_copies()
+        await pair.miss_splits(1, 1, 4)
+        monkeypatch.setattr(
+            installs, "begin_install", lambda *_: tries.append(trio.current_time())
+        )
+        pair.b.core.state.options = ReplicationOptions(retry_s=0.1)
+        pair.change = lambda message: message
+        pair.connect()
+        await pair.run_until(lambda: len(tries) >= 40)
+        assert tries[39] - tries[19] > 3
 
 
 async def test_downloads_do_not_hold_up_a_waiting_snapshot(
@@ -439,23 +460,9 @@ async def test_downloads_do_not_hold_up_a_waiting_snapshot(
         return await make(*arguments)
 
     async with running() as pair:
-        a, b, maps = pair.a, pair.b, pair.maps
-        pair.want("A")
-        copied = {
-            n: replace(p, placements=(*p.placements, ("far", ("B",))))
-            for n, p in maps.newest.partitions.items()
-        }
-        members = {name: MapMember(name, Endpoint(name, 1)) for name in "AB"}
-        maps.change(partitions=copied, members=members, settings={"copies far": "1"})
-        await pair.run_until(lambda: b.transfers.installed == 3)
-        pair.change = lambda _: LaterTerm(1, 0)
-        for number in (2, 2, 4):
-            maps.split(number)
-            await pair.run_until(lambda: all(p.voters for p in maps.newest.partitions.values()))
-        await pair.write([(key(0), encode_string(2, b"new"))])
-        await a.engine.flush()
-        for number in (1, 2):
-            a.core.groups[number].log.forget(a.core.groups[number].log.applied)
+        a, b = pair.a, pair.b
+        await pair.make_remote_copies()
+        await pair.miss_splits(2, 2, 4)
         monkeypatch.setattr(installs, "begin_install", refuse_once)
         monkeypatch.setattr(Snapshots, "make", make_slowly)
         pair.change = lambda message: message

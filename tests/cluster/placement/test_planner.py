@@ -3,6 +3,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from fractions import Fraction
+from functools import lru_cache
 from random import Random
 
 import pytest
@@ -10,9 +11,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from cluster.identity import NodeId
+from cluster.placement import planner
 from cluster.placement.domains import Domains
 from cluster.placement.planner import place_replicas
-from cluster.ring import RingNode
+from cluster.ring import Ring, RingNode
 from tests.harness.effort import effort
 
 PARTITIONS = tuple(range(128))
@@ -159,6 +161,9 @@ def test_a_ring_is_built_once_and_only_for_missing_replicas(
         return per_weight
 
     monkeypatch.setattr("cluster.ring.virtual_nodes", count)
+    monkeypatch.setattr(
+        planner, "_ring_of", lru_cache(**planner._ring_of.cache_parameters())(Ring)
+    )
     nodes = [node_at(number, 0, number, weight=999.5) for number in range(4)]
     plan = place_replicas(nodes[:3], dict.fromkeys(PARTITIONS, ()), 3)
     assert place_replicas(nodes[:3], dict.fromkeys(PARTITIONS, ()), 3) == plan
