@@ -147,7 +147,7 @@ class Keyspace:
             TooFewDatabases: the store has keys in databases that are not configured.
         """
         self.numbered.open()
-        self.begin_tick(now_ms)
+        self.set_time(now_ms)
 
     def divide(self) -> Partitions:
         """Divides database 0 into partitions, for a cluster node. No partition is open yet."""
@@ -163,7 +163,7 @@ class Keyspace:
 
     # --- a tick ---
 
-    def begin_tick(self, now_ms: int) -> None:
+    def set_time(self, now_ms: int) -> None:
         """Sets the time for the next commands of the tick."""
         self.state.now_ms = now_ms
         floor = now_ms << 16

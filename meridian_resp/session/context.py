@@ -279,17 +279,17 @@ class Context:
         """Counts a tick, and sets the time for its commands."""
         self.now_ms = now_ms
         self.ticks += 1
-        self.keyspace.begin_tick(now_ms)
+        self.keyspace.set_time(now_ms)
 
     def follow_clock(self, now_ms: int) -> None:
         """Sets the time for the rest of the tick. Must not be called during a command.
 
-        Must be called after input was read. If the tick has stalled, that input may be newer than
-        its start, and a lock would expire earlier than its client expects.
+        Must be called after input was read. After a stall, that input may be newer than the start
+        of the tick. Its TTLs would then start too early.
         """
         if now_ms > self.now_ms:
             self.now_ms = now_ms
-            self.keyspace.begin_tick(now_ms)
+            self.keyspace.set_time(now_ms)
 
     def note_connection_change(self) -> None:
         """Must be called when a command changes the meaning of the client's later commands.

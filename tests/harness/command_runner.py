@@ -121,7 +121,7 @@ class CommandRunner(Context):
     def pass_ms(self, duration_ms: int) -> None:
         """Advances the clock and begins a new tick."""
         self.now_ms += duration_ms
-        self.keyspace.begin_tick(self.now_ms)
+        self.keyspace.set_time(self.now_ms)
 
     def run(self, *arguments: bytes | str | int, session: Session | None = None) -> bytes:
         """Runs a command; returns its encoded reply. A single string is split into words."""

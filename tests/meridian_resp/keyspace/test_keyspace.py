@@ -104,7 +104,7 @@ def test_versions_follow_the_clock() -> None:
     keyspace = opened(MemoryStore())
     put(keyspace, keyspace.databases[0], b"k", b"1")
     assert keyspace.state.version >> 16 == NOW_MS
-    keyspace.begin_tick(NOW_MS + 7)
+    keyspace.set_time(NOW_MS + 7)
     put(keyspace, keyspace.databases[0], b"k", b"2")
     assert keyspace.state.version >> 16 == NOW_MS + 7
 
@@ -114,7 +114,7 @@ def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
     keyspace = opened(store)
     with_ceiling = 0
     for step in range(100):
-        keyspace.begin_tick(NOW_MS + step * 1000)
+        keyspace.set_time(NOW_MS + step * 1000)
         put(keyspace, keyspace.databases[0], b"k", b"%d" % step)
         keyspace.commit()
         with_ceiling += any(key == CLOCK_KEY for key, _ in store.batches[-1])
@@ -168,9 +168,9 @@ def test_reading_an_expired_key_deletes_it() -> None:
     keyspace = opened(store)
     database = keyspace.databases[0]
     put(keyspace, database, b"k", b"v", NOW_MS + 10)
-    keyspace.begin_tick(NOW_MS + 9)
+    keyspace.set_time(NOW_MS + 9)
     assert database.get(b"k") is not None
-    keyspace.begin_tick(NOW_MS + 10)
+    keyspace.set_time(NOW_MS + 10)
     assert database.get(b"k") is None
     keyspace.apply()
     keyspace.commit()

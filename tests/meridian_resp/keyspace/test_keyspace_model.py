@@ -167,7 +167,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     def pass_time(self, duration_ms: int) -> None:
         """The next tick begins later."""
         self.now_ms += duration_ms
-        self.keyspace.begin_tick(self.now_ms)
+        self.keyspace.set_time(self.now_ms)
 
     @rule()
     def commit(self) -> None:
@@ -208,8 +208,8 @@ class KeyspaceMachine(RuleBasedStateMachine):
         version = self.keyspace.state.version
         self.model = copy.deepcopy(self.committed)
         self.open()
-        self.keyspace.begin_tick(self.now_ms - seconds_back * 1000)
-        self.keyspace.begin_tick(self.now_ms)
+        self.keyspace.set_time(self.now_ms - seconds_back * 1000)
+        self.keyspace.set_time(self.now_ms)
         if self.store.batches:
             assert self.keyspace.state.version >= version or self.keyspace.state.version >= (
                 self.keyspace.numbered.ceiling

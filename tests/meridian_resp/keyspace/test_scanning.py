@@ -248,7 +248,7 @@ def test_randomkey_does_not_visit_all_expired_keys_at_every_call(is_paused: bool
         keyspace.effects.put_string(database, b"%d" % number, b"v", NOW_MS + 1)
         keyspace.apply()
     keyspace.commit()
-    keyspace.begin_tick(NOW_MS + 2)
+    keyspace.set_time(NOW_MS + 2)
     keyspace.state.is_paused = is_paused
     looked_at = 0
     plain_scan = store.scan

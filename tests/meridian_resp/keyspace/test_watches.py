@@ -74,7 +74,7 @@ def test_expired_but_not_deleted_counts_as_changed(keyspace: Keyspace) -> None:
     write(keyspace, 0, b"e", NOW_MS + 10)
     client = watching(keyspace, 0, b"k", b"e", b"none")
     assert not keyspace.watches.has_expired(client)
-    keyspace.begin_tick(NOW_MS + 10)
+    keyspace.set_time(NOW_MS + 10)
     assert keyspace.watches.has_expired(client)
 
 
@@ -105,7 +105,7 @@ def stale(keyspace: Keyspace, index: int, key: bytes) -> None:
     """A key whose time is over and that nothing has deleted."""
     write(keyspace, index, key, keyspace.state.now_ms + 1)
     keyspace.commit()
-    keyspace.begin_tick(keyspace.state.now_ms + 2)
+    keyspace.set_time(keyspace.state.now_ms + 2)
 
 
 def swap(keyspace: Keyspace) -> None:
@@ -161,7 +161,7 @@ def test_forgetting_watches_forgets_what_was_expired(keyspace: Keyspace) -> None
     assert not keyspace.watches._stale
     write(keyspace, 0, b"x", keyspace.state.now_ms + 5)
     keyspace.watches.watch(client, keyspace.databases[0], b"x")
-    keyspace.begin_tick(keyspace.state.now_ms + 9)
+    keyspace.set_time(keyspace.state.now_ms + 9)
     assert is_dirty(keyspace, client)
 
 
