@@ -119,8 +119,11 @@ class Eviction:
         while self._at < end:
             index, shard = divmod(self._at % shards, SHARDS)
             database = self._databases[index]
-            if not database.cache_bytes or not database.is_settled(shard):
-                self._at += 1 if database.cache_bytes else SHARDS - shard
+            if not database.cache_bytes:
+                self._at += SHARDS - shard
+                continue
+            if not database.is_settled(shard):
+                self._at += 1
                 continue
             cold = database.cold[shard]
             size = evicted = 0

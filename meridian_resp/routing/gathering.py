@@ -127,14 +127,14 @@ class Gathering:
             start = 1 + index * step
             commands.setdefault(slot, [arguments[0]]).extend(arguments[start : start + step])
         is_write = bool(spec.flags & WRITING)
-        # A replica would not evaluate a path in slices, so JSON.MGET goes to the leaders.
-        is_for_copies = level in ONE and not is_write and spec.name != "json.mget"
-        if is_for_copies:
+        # A replica would not evaluate a path in slices, so JSON.MGET prefers the leaders.
+        prefers_own_copy = level in ONE and not is_write and spec.name != "json.mget"
+        if prefers_own_copy:
             for slot in commands:  # before any part is sent, because the command may run again
                 self._forwarding.require_no_own_read(session, slot)
         requests: dict[int, Request] = {}
         for slot, command in commands.items():
-            route = self._routing.find_own_copy(slot) if is_for_copies else None
+            route = self._routing.find_own_copy(slot) if prefers_own_copy else None
             requests[slot] = self._forwarding.forward(
                 session, slot, [command + arguments[end:]], level, is_write, route=route
             )
