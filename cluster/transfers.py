@@ -53,11 +53,10 @@ PIECE_BYTES: Final = 128 << 10
 _PIECES_IN_FLIGHT: Final = 4
 #: Pieces that are read or written at once, because each call needs a thread.
 _PIECES_PER_CALL: Final = 8
-#: Limit for concurrent transfers in each direction.
+#: Limit for concurrent transfers in each direction. A waiting snapshot may be tried in addition.
 TRANSFERS_MAX: Final = 2
 _POLL_S: Final = 0.25
-#: The pause after each try of a waiting snapshot. Without it, many such tries take all the time,
-#: and the snapshots that they wait for are never requested.
+#: Pause after each try of a waiting snapshot, so that many of them do not keep the processor busy.
 _WAITING_PAUSE_S: Final = 0.2
 _REPEAT_S: Final = 2.0
 #: While the connection lasts, missing pieces are probably queued, and a repetition would only add
@@ -185,7 +184,7 @@ class Transfers:
                     self._decline_leadership()  # a snapshot may wait for that flush
                 if state.needing and len(self.receiving) < TRANSFERS_MAX:
                     self._start_receiving(nursery)
-                # One more than the limit, because downloads may take every place for a long time.
+                # A retry may exceed the limit by one, because long downloads must not delay it.
                 if self._waiting and len(self.receiving) <= TRANSFERS_MAX:
                     self._retry_waiting(nursery)
                 for number in state.installing.keys() & self.receiving.keys():

@@ -153,7 +153,7 @@ class StorageOptions:
 
     @property
     def level0_tables_due(self) -> int:
-        """Number of level-0 tables that starts a compaction, before back-pressure begins."""
+        """Number of level-0 tables that starts a compaction, at the latest with back-pressure."""
         return min(self.level0_compaction_tables, self.level0_tables_slow)
 
     @property
