@@ -101,7 +101,7 @@ def may_shed_early(state: NodeState, group: Group) -> bool:
         len(stored.intersection(voters)) >= majority_of(len(voters))
         and (stored | blocked).issuperset(voters)
         for voters, _ in group.quorum.sets
-    ) and _has_spare_slots(state, group)
+    ) and _has_spare_slots(state, group, stored)
 
 
 def find_remainders(
@@ -138,10 +138,14 @@ def find_remainders(
     return remainders
 
 
-def _has_spare_slots(state: NodeState, group: Group) -> bool:
+def _has_spare_slots(state: NodeState, group: Group, stored: set[str]) -> bool:
     """Whether a copy has slots of other partitions, and no peer needs its records of them.
 
-    Each of these partitions must be led with a majority, or get an intact remainder on this voter.
+    Each of these partitions must get an intact remainder on this voter, or be led. Without a
+    majority, a led one needs an intact remainder on one of its voters.
+
+    Args:
+        stored: the nodes that have fsynced the entry which gives up these slots.
     """
     layout = state.layout
     assert layout is not None
@@ -149,12 +153,13 @@ def _has_spare_slots(state: NodeState, group: Group) -> bool:
         return False
     left = group.slots - layout.logged_slots(group.number)
     remainders = find_remainders(state, group.number, group.log.state(), left)
+    intact = {n for n, it in state.links.items() if n in stored and group.number not in it.damaged}
     spare = []
     for number, part in layout.partitions.items():
         if part.slots & left:
             is_led = any(number in it.led and state.is_alive(n) for n, it in state.links.items())
             is_lost = Quorum.of(Configuration(part.voters), layout.removed).has_lost_majority
             is_kept = number in remainders and state.name in part.voters and not group.is_damaged
-            if is_kept or (is_led and not is_lost):
+            if is_kept or (is_led and (not is_lost or intact.intersection(part.voters))):
                 spare.append(layout.logged_slots(number))
     return bool(left) and not left - SlotSet.union(spare)

@@ -521,6 +521,32 @@ def test_a_leader_waits_for_a_voter_that_can_install_its_snapshot(part: str, los
     assert not script.group("D").blocked_term
 
 
+def elect_leader_without_the_part(part: str) -> Script:
+    """A leads an unsplit copy, and is no voter of the part. D has the part, and is blocked."""
+    script, backups = split_after_backups("ABD", part)
+    elect_unsplit_copy(script, backups, "ABDE")
+    block_voter(script)
+    return script
+
+
+def test_a_follower_that_keeps_a_part_lets_its_leader_commit_a_missed_split() -> None:
+    """The part waits for B, which cannot install it until the split is committed without D."""
+    script = elect_leader_without_the_part("BCD")
+    assert script.run_ticks(until=lambda: script.leads("A"))
+    script.mixture = attrs.evolve(script.mixture, background=1.0)
+    assert script.is_healed(), script.find_difference()
+    assert script.values(2) == [{b"k": b"2"}] * 3
+
+
+@pytest.mark.parametrize(("part", "damaged"), [("CDE", ""), ("BCD", "B")])
+def test_only_an_undamaged_voter_can_keep_a_part(part: str, damaged: str) -> None:
+    script = elect_leader_without_the_part(part)
+    if damaged:
+        script.damage(damaged, "")
+    assert not script.run_ticks(until=lambda: script.leads("A"))
+    assert script.group("C", 2).first > 0
+
+
 def block_voter(script: Script) -> None:
     """D answers A's probes as if it had discarded a snapshot that lacks a split."""
     script.group("D").blocked_term = script.group("A").term
