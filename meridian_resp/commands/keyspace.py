@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import (
@@ -195,7 +195,7 @@ def dbsize(context: Context, arguments: list[bytes]) -> Reply:
 def flushdb(context: Context, arguments: list[bytes]) -> Reply:
     """FLUSHDB [ASYNC | SYNC]: both modes return immediately."""
     check_flush_arguments(arguments)
-    _flush(context, context.database)
+    _flush(context, [context.database])
     return OK
 
 
@@ -211,8 +211,7 @@ def flushall(context: Context, arguments: list[bytes]) -> Reply:
     """FLUSHALL [ASYNC | SYNC]: both modes return immediately."""
     check_flush_arguments(arguments)
     keyspace = context.keyspace
-    for database in keyspace.databases if keyspace.partitions is None else [context.database]:
-        _flush(context, database)
+    _flush(context, keyspace.databases if keyspace.partitions is None else [context.database])
     return OK
 
 
@@ -223,16 +222,20 @@ def check_flush_arguments(arguments: list[bytes]) -> None:
         raise CommandError(SYNTAX)
 
 
-def _flush(context: Context, database: Database) -> None:
-    numbered = context.keyspace.numbered
-    if database is numbered.databases[0]:  # as in RediSearch; never in a cluster
-        numbered.indexes.set({})
+def _flush(context: Context, databases: Sequence[Database]) -> None:
+    keyspace = context.keyspace
+    if keyspace.numbered.databases[0] in databases:  # as in RediSearch; never in a cluster
+        keyspace.numbered.indexes.set({})
     # An empty database keeps its keyspace id: test suites flush all sixteen all the time.
-    if database.may_have_keys:
-        context.keyspace.flush_database(database)
-    else:  # as in Redis, tracking clients get an invalidation anyway
-        for observer in context.keyspace.state.observers or ():
-            observer.emptying(database, None)
+    filled = []
+    for database in databases:
+        if database.may_have_keys:
+            filled.append(database)
+        else:  # as in Redis, tracking clients get an invalidation anyway
+            for observer in keyspace.state.observers or ():
+                observer.emptying(database, None)
+    if filled:
+        keyspace.flush(*filled)
 
 
 @command(

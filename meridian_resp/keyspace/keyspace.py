@@ -562,25 +562,24 @@ class Keyspace:
 
     # --- whole databases ---
 
-    def flush_database(self, database: Database) -> None:
-        """Empties a database by giving it a new keyspace id. Cached values are freed in slices."""
-        if self.partitions is not None and database is self.partitions.whole:
-            for part in self.partitions.led:
-                if part.may_have_keys:
-                    self.flush_database(part)
-            return
-        for observer in self.state.observers or ():
-            observer.emptying(database, None)
+    def flush(self, *databases: Database) -> None:
+        """Empties databases by giving them new keyspace ids. Cached values are freed in slices."""
+        if self.partitions is not None and self.partitions.whole in databases:
+            databases = tuple([part for part in self.partitions.led if part.may_have_keys])
+        for database in databases:
+            for observer in self.state.observers or ():
+                observer.emptying(database, None)
         self.state.write_changes()
-        self.state.garbage.extend(database.drop_cache())
-        database.count = database.expiring = 0
-        self.state.wake_all(database)
-        if database.log is None:
-            self.numbered.renew_id(database)
-        else:
-            # The new id is in the partition's next entry, with the key counts.
-            database.keyspace_id = next_keyspace(database.keyspace_id)
-            database.is_flushed = True
+        for database in databases:
+            self.state.garbage.extend(database.drop_cache())
+            database.count = database.expiring = 0
+            self.state.wake_all(database)
+            if database.log is not None:
+                # The new id is in the partition's next entry, with the key counts.
+                database.keyspace_id = next_keyspace(database.keyspace_id)
+                database.is_flushed = True
+        if numbered := [database for database in databases if database.log is None]:
+            self.numbered.renew_ids(numbered)
 
     def enter_reported(self, reported: Iterable[tuple[bytes, int]]) -> None:
         """Adds expired records found by compaction, as (storage key, version), to the expiry

@@ -319,13 +319,13 @@ class NumberedDatabases:
 
     # --- whole databases ---
 
-    def renew_id(self, database: Database) -> None:
-        """Gives an emptied database a new keyspace id."""
-        old_id = database.keyspace_id
-        self._undo.append(lambda: self._restore_id(database, old_id))
-        database.keyspace_id = self._next_keyspace_id
-        self._next_keyspace_id += 1
-        self._write_ids(database)
+    def renew_ids(self, databases: list[Database]) -> None:
+        """Gives emptied databases new keyspace ids. The record lists the ids of all databases."""
+        for database in databases:
+            self._undo.append(partial(self._restore_id, database, database.keyspace_id))
+            database.keyspace_id = self._next_keyspace_id
+            self._next_keyspace_id += 1
+        self._write_ids(databases[0])
 
     def reserve_ids(self) -> range:
         """Returns an unused keyspace id for each database, as part of this tick."""

@@ -140,6 +140,18 @@ def test_flushing_nothing_writes_nothing() -> None:
     assert runner.store.batches == []
 
 
+def test_flushall_writes_no_more_records_than_flushdb(runner: CommandRunner) -> None:
+    """One record has the ids of all databases, so one per database would cost O(N²)."""
+    counts = []
+    for name in "flushdb", "flushall":
+        runner.run("SET k v")
+        runner.commands.by_name[name].handler(runner, [name.encode()])
+        counts.append(len(runner.keyspace.numbered.batch.entries))
+        runner.keyspace.commit()
+    assert counts == [1, 1]
+    assert not any(database.count for database in CommandRunner(runner.store).keyspace.databases)
+
+
 @pytest.mark.parametrize("call", ["FLUSHDB x", "FLUSHALL x", "FLUSHALL ASYNC SYNC"])
 def test_invalid_flush_modes_are_refused(runner: CommandRunner, call: str) -> None:
     assert runner.run(call) == SYNTAX

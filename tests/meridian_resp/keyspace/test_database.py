@@ -128,7 +128,7 @@ def test_storage_keys_carry_the_keyspace(key: bytes) -> None:
     keyspace = Keyspace(MemoryStore(), COLLECTIONS, databases=2, cache_bytes_max=1 << 30)
     database = keyspace.databases[1]
     assert database.storage_key(key) == metadata_key(1, key)
-    keyspace.flush_database(database)
+    keyspace.flush(database)
     assert database.storage_key(key) == metadata_key(database.keyspace_id, key)
     assert database.keyspace_id == 2
 

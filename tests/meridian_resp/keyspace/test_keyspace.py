@@ -212,7 +212,7 @@ def test_a_failed_commit_takes_everything_back() -> None:
     ids = [database.keyspace_id for database in keyspace.databases]
     put(keyspace, first, b"old", b"2")
     put(keyspace, first, b"new", b"3", NOW_MS + 1000)
-    keyspace.flush_database(first)
+    keyspace.flush(first)
     put(keyspace, first, b"newer", b"4")
     keyspace.numbered.swap(first, second)
     put(keyspace, first, b"newest", b"5")
@@ -237,7 +237,7 @@ def test_flushing_gives_a_new_keyspace() -> None:
     database = keyspace.databases[0]
     put(keyspace, database, b"k", b"old")
     keyspace.commit()
-    keyspace.flush_database(database)
+    keyspace.flush(database)
     assert database.count == 0
     assert database.get(b"k") is None
     put(keyspace, database, b"l", b"new")
@@ -303,7 +303,7 @@ def test_dropped_caches_are_freed_in_slices() -> None:
     keyspace = opened(MemoryStore())
     for number in range(1000):
         put(keyspace, keyspace.databases[0], b"%d" % number, b"v")
-    keyspace.flush_database(keyspace.databases[0])
+    keyspace.flush(keyspace.databases[0])
     keyspace.commit()
     before = len(keyspace.state.garbage)
     assert before > 100
@@ -348,7 +348,7 @@ def test_lowering_the_number_of_databases_keeps_their_keys(is_swapped: bool) -> 
 def test_a_new_database_never_reuses_a_keyspace_id() -> None:
     store = MemoryStore()
     keyspace = opened(store)
-    keyspace.flush_database(keyspace.databases[0])
+    keyspace.flush(keyspace.databases[0])
     put(keyspace, keyspace.databases[0], b"k", b"1")
     keyspace.commit()
     more = opened(store, databases=8)

@@ -192,7 +192,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @rule(index=indexes)
     def flush(self, index: int) -> None:
         """FLUSHDB."""
-        self.keyspace.flush_database(self.database(index))
+        self.keyspace.flush(self.database(index))
         self.model[index] = {}
 
     @rule(first=indexes, second=indexes)

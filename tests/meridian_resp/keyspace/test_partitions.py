@@ -189,7 +189,7 @@ def test_the_next_leader_begins_with_what_is_applied(node: Node) -> None:
 
 def test_flushing_gives_each_partition_a_new_keyspace(node: Node) -> None:
     node.apply()
-    node.keyspace.flush_database(node.partitions.whole)
+    node.keyspace.flush(node.partitions.whole)
     assert node.all_keys() == set() and node.partitions.whole.get(b"1") is None
     node.put(b"1", b"after")
     node.append()

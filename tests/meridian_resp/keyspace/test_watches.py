@@ -81,7 +81,7 @@ def test_expired_but_not_deleted_counts_as_changed(keyspace: Keyspace) -> None:
 def test_flushing_touches_the_keys_that_were_there(keyspace: Keyspace) -> None:
     present, absent = watching(keyspace, 0, b"k"), watching(keyspace, 0, b"none")
     elsewhere = watching(keyspace, 1, b"k")
-    keyspace.flush_database(keyspace.databases[0])
+    keyspace.flush(keyspace.databases[0])
     dirty = [client.watch_dirty for client in (present, absent, elsewhere)]
     assert dirty == [True, False, False]
 
