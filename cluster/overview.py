@@ -123,7 +123,8 @@ def own_datacenters(state: NodeState) -> list[Datacenter]:
     current = state.layout.map
     led = [p for n, p in current.partitions.items() if n in state.copies and state.copies[n].first]
     leaders = {partition.number: NodeId(state.name) for partition in led}
-    return _datacenters(current, led, _lags([extend_report(state, NodeReport())], leaders))
+    reports = {NodeId(state.name): extend_report(state, NodeReport())}
+    return _datacenters(current, led, _lags(reports, leaders))
 
 
 def _datacenters(
@@ -148,14 +149,17 @@ def _datacenters(
     return found
 
 
-def _lags(reports: Collection[NodeReport], leaders: Mapping[int, NodeId]) -> _Lags:
+def _lags(reports: Mapping[NodeId, NodeReport], leaders: Mapping[int, NodeId]) -> _Lags:
     """Returns the lags of the leaders and of the remote copies that are in sync.
 
     During a switchover, the leader's own copy is outside the home.
     """
-    own = dict.fromkeys(leaders.items(), 0)
-    remote = [copy for it in reports if isinstance(it, CopiesReport) for copy in it.remote]
-    return own | {(copy.number, copy.node): copy.lag_ms for copy in remote}
+    lags = dict.fromkeys(leaders.items(), 0)
+    for node, report in reports.items():
+        for copy in report.remote if isinstance(report, CopiesReport) else ():
+            if leaders.get(copy.number, node) == node:  # a deposed leader may still report
+                lags[copy.number, copy.node] = copy.lag_ms
+    return lags
 
 
 def _kept_copies(current: ClusterMap) -> list[str]:
@@ -206,7 +210,7 @@ class Overview:
         for node, report in sorted(led, key=lambda pair: len(pair[1].in_sync)):
             self._led[report.number] = node, report
         leaders = {number: node for number, (node, _) in self._led.items()}
-        self._lags = _lags(self._reports.values(), leaders)
+        self._lags = _lags(self._reports, leaders)
         self._divide_parents()
         self.partitions = [self._state(partition) for partition in current.partitions.values()]
 

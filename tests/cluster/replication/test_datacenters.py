@@ -16,7 +16,7 @@ from cluster.placement.planning import make_cluster_plan
 from cluster.replication.messages import LaterTerm
 from cluster.replication.quorum_waits import WITH_REMOTE, need_of_copies
 from cluster.replication.remote import extend_report
-from cluster.reports import NodeReport, PartitionReport
+from cluster.reports import CopiesReport, NodeReport, PartitionReport, RemoteReport
 from cluster.slots import SlotSet
 from storage.entry_format import EntryKind
 from storage.errors import WriteRefusedError
@@ -634,7 +634,7 @@ def test_the_copy_of_the_leader_counts_as_in_sync_while_a_switchover_is_stuck() 
     assert [(it.name, it.copies, it.in_sync) for it in (*shown, *own)] == [("dc1", 3, 3)] * 2
 
 
-def test_the_copy_of_a_deposed_leader_does_not_count_as_in_sync() -> None:
+def test_no_copy_that_a_deposed_leader_reports_counts_as_in_sync() -> None:
     script = Datacenters("EFG")
     script.isolate("A")
     assert script.maps.apply(SetHome("dc2"))
@@ -642,9 +642,12 @@ def test_the_copy_of_a_deposed_leader_does_not_count_as_in_sync() -> None:
     script.run_ticks(seconds=0.2)
     current = script.maps.newest
     reports, deposed = reports_of(script.processes), NodeId("A")
-    reports[deposed] = NodeReport(partitions=(PartitionReport(1, 0, 0, (deposed,)),))
+    led, remote = PartitionReport(1, 0, 0, (deposed,)), RemoteReport(1, NodeId("B"), 9000)
+    del reports[deposed]  # so its report comes last
+    reports[deposed] = CopiesReport(partitions=(led,), remote=(remote,))
     overview = Overview(current, current.members, reports)
     assert overview.degraded() == ["datacenter dc1 has 2 of 3 copies in sync"]
+    assert overview.datacenters()[0].lag_ms < 1000
 
 
 def test_a_switchover_does_not_hold_up_the_move_off_a_node_that_cannot_catch_up() -> None:

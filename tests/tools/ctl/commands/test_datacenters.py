@@ -168,8 +168,11 @@ def test_waiting_for_more_copies_than_nodes_fails(
     current = run(with_copies(), SetCopies("dc2", count))
     current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
     cluster = fake_cluster(current)
-    remote = [RemoteReport(n, node_id(copy), 0) for n in current.partitions for copy in (3, 4, 5)]
-    reports = {**cluster.figures.control.reports, node_id(3): CopiesReport(remote=tuple(remote))}
+    reports = dict(cluster.figures.control.reports)
+    for node, report in reports.items():
+        led = report.partitions
+        remote = [RemoteReport(it.number, node_id(copy), 0) for it in led for copy in (3, 4, 5)]
+        reports[node] = CopiesReport(report.copies, led, remote=tuple(remote))
     control = attrs.evolve(cluster.figures.control, reports=reports)
     cluster.figures = attrs.evolve(cluster.figures, control=control)
     code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", str(count), "--wait")
