@@ -109,3 +109,21 @@ async def test_no_field_gets_an_expiry_before_all_nodes_can_read_it(
     ):
         assert "when all nodes of the cluster are upgraded" in await servers.ask(4, command)
     assert await servers.ask(4, f"HTTL {A} FIELDS 1 f") == [-1]
+
+
+async def test_a_new_leader_finds_early_expiries_while_it_sweeps_for_dropped_late_ones(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"SET {A} v EX 20")
+    for number in 2, 3:
+        node = servers[number].node
+        node.set_active_expiry(False)
+        node.keyspace.expiry_index._items_max = 1
+        await servers.ask(number, *[f"SET {{{KEYS[number]}}}{n} v EX 900" for n in range(2)])
+        node.keyspace.expiry_index._items_max = 100  # there is room for the dropped key now
+    servers.kill(1)
+    await trio.sleep(10)
+    for number in 2, 3:
+        servers[number].node.set_active_expiry(True)
+    await trio.sleep(15)
+    assert sum([await servers.ask(number, "DBSIZE") for number in (2, 3)]) == 4
