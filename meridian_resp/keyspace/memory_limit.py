@@ -41,6 +41,9 @@ _EXPIRING_SHARE_MIN: Final = 0.1
 #: That share includes hashes in which only fields expire, although they are not evicted. So the
 #: search also turns to the index after this many of them in a row.
 _SKIPPED_HASHES_MAX: Final = 100
+#: The same for any keys without expiry (0.8 us each). One database may have millions of them,
+#: while the keys that expire are in another one.
+_SKIPPED_KEYS_MAX: Final = 1000
 #: A tick skips this many outdated items of the expiry index (3 us each), and one more for each
 #: record that it writes. So it removes more of them than it adds.
 _OUTDATED_ITEMS_MAX: Final = 1000
@@ -241,14 +244,17 @@ class MemoryLimit:
         databases = self._state.all_databases
         shards = SHARDS * len(databases)
         taken: list[Place] = []
-        skipped = 0
+        skipped_keys = skipped_hashes = 0
         visits = 0
         while visits < 2 * shards:
             index, shard = divmod(self._at % shards, SHARDS)
             database = databases[index]
-            step = 1 if database.cache_bytes else SHARDS - shard
+            # The counts of a partition may be estimates.
+            is_exempt = only_expiring and not database.expiring and database.log is None
+            has_candidates = database.cache_bytes and not is_exempt
+            step = 1 if has_candidates else SHARDS - shard
             visits += step
-            if not database.cache_bytes:
+            if not has_candidates:
                 self._at = (self._at + step) % shards
                 continue
             cold = database.cold[shard]
@@ -256,13 +262,14 @@ class MemoryLimit:
                 for key, live in list(islice(cold.items(), _KEYS_PER_STEP)):
                     if live is ABSENT or (only_expiring and not _expires(live)):
                         database.hot[shard][key] = cold.pop(key)
-                        skipped += isinstance(live, Entry) and live.fields_due_ms != 0
+                        skipped_keys += live is not ABSENT
+                        skipped_hashes += isinstance(live, Entry) and live.fields_due_ms != 0
                     else:
                         del cold[key]
                         taken.append((database, key))
-                        skipped = 0
+                        skipped_keys = skipped_hashes = 0
                         yield database, key, live
-                if skipped > _SKIPPED_HASHES_MAX:
+                if skipped_keys > _SKIPPED_KEYS_MAX or skipped_hashes > _SKIPPED_HASHES_MAX:
                     yield from self._expiring_first(set(taken))
                     return
             if database.hot[shard]:

@@ -225,6 +225,25 @@ def test_a_tick_does_not_search_all_hashes_with_expiring_fields() -> None:
     assert expires.call_count < 500
 
 
+@pytest.mark.parametrize(("expiring", "examined_max"), [(0, 100), (1, 1500)])
+def test_a_tick_does_not_search_a_whole_database_of_keys_without_expiry(
+    expiring: int, examined_max: int
+) -> None:
+    server = SimulatedServer().open()
+    client, state = server.connect(buffer_bytes=1 << 20), server.node.keyspace.state
+    server.ask(client, request("EVAL", "for i = 1, 5000 do redis.call('set', i, 1) end", 0))
+    fill(server, client, 0, expiring, "EX", "5000")
+    server.ask(client, "SELECT 1", "CONFIG SET maxmemory-policy volatile-lru")
+    fill(server, client, 0, 600, "EX", "1000")
+    server.ask(client, f"CONFIG SET maxmemory {state.cache_bytes + 500}")
+    for number in range(600, 700):
+        with patch.object(memory_limit, "_expires", wraps=memory_limit._expires) as expires:
+            assert fill(server, client, number, 1, "EX", "1000") == 1
+        assert expires.call_count < examined_max
+    assert state.databases[0].count >= 5000
+    assert state.databases[1].count <= 601
+
+
 def test_volatile_keys_are_found_among_hashes_with_expiring_fields() -> None:
     server = SimulatedServer().open()
     client, database = server.connect(buffer_bytes=1 << 20), server.node.keyspace.databases[0]
