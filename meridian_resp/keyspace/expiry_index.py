@@ -7,6 +7,7 @@ a sweep of storage when the first item that it has dropped is due, or earlier if
 
 from __future__ import annotations
 
+from collections.abc import Callable, Generator
 from typing import Final
 
 from sortedcontainers import SortedList
@@ -14,6 +15,7 @@ from sortedcontainers import SortedList
 #: Maximum number of items in the index. Each takes about 100 bytes.
 ITEMS_MAX: Final = 2_000_000
 BUCKET_MS: Final = 100
+_PRUNED_PER_SLICE: Final = 50
 #: Later than any bucket.
 _NEVER: Final = 1 << 63
 
@@ -92,6 +94,31 @@ class ExpiryIndex:
         while len(due) < limit and self.has_due(now_ms):
             due += self._take(self._order[0], limit - len(due))
         return due
+
+    def prune(self, is_needed: Callable[[int, int, bytes], bool]) -> Generator[None, None, None]:
+        """Removes outdated items, and those that are repeated within a slice.
+
+        The index may change between the slices.
+
+        Args:
+            is_needed: takes the bucket, the keyspace id and the key of an item.
+        """
+        bucket, start = 0, 0
+        while (position := self._order.bisect_left(bucket)) < len(self._order):
+            if self._order[position] != bucket:
+                bucket, start = self._order[position], 0
+            items = self._buckets[bucket]
+            part = items[start : start + _PRUNED_PER_SLICE]
+            kept = [item for item in dict.fromkeys(part) if is_needed(bucket, *item)]
+            items[start : start + len(part)] = kept
+            self._size -= len(part) - len(kept)
+            start += len(kept)
+            if not items:
+                del self._buckets[bucket]
+                self._order.remove(bucket)
+            if start >= len(items):
+                bucket, start = bucket + 1, 0
+            yield
 
     def _take(self, bucket: int, limit: int) -> list[tuple[int, bytes]]:
         items = self._buckets[bucket]

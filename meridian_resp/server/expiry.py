@@ -6,6 +6,9 @@ The sweep runs once after the start, for each partition that this node begins to
 for the keys that a full index has dropped. Each deletion is a logged effect, so replicas and
 recovery do not depend on a clock.
 
+Each write of an expiring key adds an item to the index, and the item stays when the key is
+deleted. So outdated items are pruned, or the index could take far more memory than the keys.
+
 Hashes with expiring fields have an index of their own. They are processed one at a time, in
 slices, so at most one large hash is being loaded for this purpose.
 
@@ -23,10 +26,12 @@ import trio
 
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.expiry_index import BUCKET_MS
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import walk_expiring
-from meridian_resp.keyspace.values import has_expired_fields
+from meridian_resp.keyspace.value_records import key_expiry_of
+from meridian_resp.keyspace.values import Entry, has_expired_fields
 from meridian_resp.server.beats import next_beat
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.reactor import Reactor
@@ -38,6 +43,8 @@ CYCLE_S: Final = 0.002
 BUSY_S: Final = 0.010
 _KEYS_PER_STEP: Final = 50
 _FORGOTTEN_PER_STEP: Final = 2000
+#: The index is pruned if it has twice the necessary number of items, and this many more.
+_OUTDATED_ITEMS_MIN: Final = 20_000
 
 
 class Expiry:
@@ -60,6 +67,9 @@ class Expiry:
         self._monotonic = monotonic
         self._sweep: Generator[None, None, None] | None = None
         keyspace.expiry_index.ask_for_sweep()
+        self._pruning: Generator[None, None, None] | None = None
+        #: The smallest size of the index since it was last pruned.
+        self._pruned_size = 0
         #: Set by DEBUG SET-ACTIVE-EXPIRE.
         self.is_active = True
         #: Seconds spent in cycles since the start or CONFIG RESETSTAT.
@@ -130,12 +140,50 @@ class Expiry:
         has_more |= keyspace.large.clean_up()
         if keyspace.has_changes:
             self._reactor.end_tick()
+        has_more |= self._prune(deadline)
         if self._engine.refusal is not None:
             # The log could not be written, so the deletions were undone. The keys are no longer in
             # the expiry index, and a new sweep must add them again.
             self._sweep = None
             keyspace.expiry_index.ask_for_sweep()
         return has_more
+
+    def _prune(self, deadline: float) -> bool:
+        """Removes outdated items of the index; returns whether there are more.
+
+        Must be called between ticks, because an undone tick may need an outdated item again.
+        """
+        state, index = self._keyspace.state, self._keyspace.expiry_index
+        if self._pruning is None:
+            self._pruned_size = min(self._pruned_size, len(index))
+            expiring = sum([database.expiring for database in state.databases])
+            if len(index) <= 2 * max(expiring, self._pruned_size) + _OUTDATED_ITEMS_MIN:
+                return False
+            self._pruning = index.prune(self._is_needed)
+        for _ in self._pruning:
+            if self._monotonic() > deadline:
+                return True
+        self._pruning, self._pruned_size = None, len(index)
+        return False
+
+    def _is_needed(self, bucket: int, keyspace_id: int, key: bytes) -> bool:
+        """Returns whether a key may expire in a bucket. This is not a use of the key."""
+        state = self._keyspace.state
+        if bucket <= state.now_ms // BUCKET_MS:
+            return True  # compaction reports expired keys under the time of the report
+        database = self._find(keyspace_id, key)
+        if database is None:
+            return False
+        live = database.find_cached(key)
+        if live is not None:
+            return isinstance(live, Entry) and live.expire_at_ms // BUCKET_MS == bucket
+        if not state.has_memory_limit:
+            return True  # it was not evicted, so reading it from disk would seldom pay off
+        try:
+            record = state.store.get(database.storage_key(key))
+            return record is not None and key_expiry_of(record) // BUCKET_MS == bucket
+        except StorageError:
+            return True  # commands that read this key report the damage
 
     def _forget_due(self) -> bool:
         """Keeps the indexes of a replica small. After a promotion, a sweep finds these keys."""

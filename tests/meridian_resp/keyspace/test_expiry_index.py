@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import count, islice
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -60,3 +62,22 @@ def test_memory_of_an_emptied_tenth_is_reused() -> None:
     index.add(100, 0, b"b")
     assert index.take_due(10_000, 10) == [(0, b"b")]
     assert len(index) == 0
+
+
+@given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 120), st.integers(0, 9)), max_size=30))
+def test_pruning_loses_no_needed_item_while_the_index_changes(
+    steps: list[tuple[int, int, int]],
+) -> None:
+    """Each step adds items to a bucket, takes some, and prunes a slice. Odd keys are needed."""
+    index, numbers, needed = ExpiryIndex(), count(), set()
+    pruning = index.prune(lambda _, number, __: number % 2 == 1)
+    for bucket, added, taken in steps:
+        for number in islice(numbers, added):
+            index.add(100 * bucket, number, b"key")
+            needed.add(number)
+        needed -= {number for number, _ in index.take_due(1000, taken * taken)}
+        next(pruning, None)
+    list(index.prune(lambda _, number, __: number % 2 == 1))
+    size = len(index)
+    left = sorted(number for _, number, _ in iter(index.take_first, None))
+    assert (left, size) == (sorted(number for number in needed if number % 2), len(left))

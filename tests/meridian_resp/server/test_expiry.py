@@ -298,3 +298,39 @@ async def test_the_sweep_goes_on_after_a_damaged_block(autojump_clock: object) -
         await trio.sleep(60)
         assert 0 < keys_left(server) < 300
         assert server.node.keyspace.databases[1].count == 0
+
+
+@pytest.mark.parametrize(
+    ("write", "limit"),
+    [("SET new:{} v EX 10", 20_000), ("SET same v PX 9{}", 0), ("INCRBY counter {}", 0)],
+)
+async def test_outdated_items_leave_the_index(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, write: str, limit: int
+) -> None:
+    monkeypatch.setattr("meridian_resp.server.expiry._OUTDATED_ITEMS_MIN", 50)
+    async with serving(maxmemory_bytes=limit) as server:
+        client, keyspace = LiveClient(server.io.connect()), server.node.keyspace
+        await client.ask("CONFIG SET maxmemory-policy allkeys-lru", "SET counter 0 EX 10")
+        for number in range(100, 700):
+            await client.ask(write.format(number))
+        await trio.sleep(1)
+        assert len(keyspace.expiry_index) <= 2 * keys_left(server) + 50
+        await trio.sleep(10)
+        assert keys_left(server) == 0
+
+
+@pytest.mark.parametrize("limit", [0, 1 << 30])
+async def test_pruning_keeps_the_items_of_keys_that_are_only_on_disk(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, limit: int
+) -> None:
+    monkeypatch.setattr("meridian_resp.server.expiry._OUTDATED_ITEMS_MIN", 50)
+    async with serving(maxmemory_bytes=limit) as server:
+        client, keyspace = LiveClient(server.io.connect()), server.node.keyspace
+        await trio.sleep(1)
+        for _ in range(10):
+            await client.ask(*[f"SET key:{n} v EX 10" for n in range(20)])
+        keyspace.databases[0].drop_cache()
+        await trio.sleep(1)
+        assert len(keyspace.expiry_index) < 200
+        await trio.sleep(10)
+        assert keys_left(server) == 0
