@@ -30,7 +30,6 @@ from meridian_resp.keyspace.expiry_index import BUCKET_MS
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import walk_expiring
-from meridian_resp.keyspace.value_records import key_expiry_of
 from meridian_resp.keyspace.values import Entry, has_expired_fields
 from meridian_resp.server.beats import next_beat
 from meridian_resp.server.conditions import Conditions
@@ -48,7 +47,11 @@ _OUTDATED_ITEMS_MIN: Final = 20_000
 
 
 class Expiry:
-    """Deletes expired keys in `beat`, and in a task if that is not enough."""
+    """Deletes expired keys in `beat`, and in a task if that is not enough.
+
+    Args:
+        has_all_keys: returns whether a key that is not in the cache does not exist.
+    """
 
     def __init__(
         self,
@@ -58,6 +61,7 @@ class Expiry:
         conditions: Conditions,
         settings: Settings,
         monotonic: Callable[[], float],
+        has_all_keys: Callable[[], bool],
     ) -> None:
         self._engine = engine
         self._keyspace = keyspace
@@ -65,6 +69,7 @@ class Expiry:
         self._conditions = conditions
         self._settings = settings
         self._monotonic = monotonic
+        self._has_all_keys = has_all_keys
         self._sweep: Generator[None, None, None] | None = None
         keyspace.expiry_index.ask_for_sweep()
         self._pruning: Generator[None, None, None] | None = None
@@ -168,22 +173,15 @@ class Expiry:
 
     def _is_needed(self, bucket: int, keyspace_id: int, key: bytes) -> bool:
         """Returns whether a key may expire in a bucket. This is not a use of the key."""
-        state = self._keyspace.state
-        if bucket <= state.now_ms // BUCKET_MS:
+        if bucket <= self._keyspace.state.now_ms // BUCKET_MS:
             return True  # compaction reports expired keys under the time of the report
         database = self._find(keyspace_id, key)
         if database is None:
             return False
         live = database.find_cached(key)
-        if live is not None:
-            return isinstance(live, Entry) and live.expire_at_ms // BUCKET_MS == bucket
-        if not state.has_memory_limit:
-            return True  # it was not evicted, so reading it from disk would seldom pay off
-        try:
-            record = state.store.get(database.storage_key(key))
-            return record is not None and key_expiry_of(record) // BUCKET_MS == bucket
-        except StorageError:
-            return True  # commands that read this key report the damage
+        if live is None:  # reading storage would be too slow to keep up with evictions
+            return not self._has_all_keys()
+        return isinstance(live, Entry) and live.expire_at_ms // BUCKET_MS == bucket
 
     def _forget_due(self) -> bool:
         """Keeps the indexes of a replica small. After a promotion, a sweep finds these keys."""

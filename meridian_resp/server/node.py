@@ -291,7 +291,13 @@ class Node:
         find_borrowed = list if self.serving is None else self.serving.replicas.find_borrowed
         self.value_loading = ValueLoading(keyspace, self.reactor, find_borrowed)
         self.expiry = Expiry(
-            self.engine, keyspace, self.reactor, self.conditions, settings, io.monotonic
+            self.engine,
+            keyspace,
+            self.reactor,
+            self.conditions,
+            settings,
+            io.monotonic,
+            self.value_loading.has_all_keys,
         )
 
     def _build_scripts(self, rng: random.Random) -> None:

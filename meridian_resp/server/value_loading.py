@@ -48,6 +48,11 @@ class ValueLoading:
         self._slices: Iterator[bool] | None = None
         self._must_restart = False
 
+    def has_all_keys(self) -> bool:
+        """Returns whether each readable key is known to be in the cache."""
+        is_pending = self._must_restart or self._is_incomplete or self._skipped
+        return self._keyspace.state.has_memory_limit and not is_pending
+
     def wake(self) -> None:
         """Requests a new pass over all keys if `maxmemory` is set."""
         if self._keyspace.memory_limit.bytes_max:

@@ -319,18 +319,21 @@ async def test_outdated_items_leave_the_index(
         assert keys_left(server) == 0
 
 
-@pytest.mark.parametrize("limit", [0, 1 << 30])
+@pytest.mark.parametrize("limit", [0, 20_000])
 async def test_pruning_keeps_the_items_of_keys_that_are_only_on_disk(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
-    monkeypatch.setattr("meridian_resp.server.expiry._OUTDATED_ITEMS_MIN", 50)
-    async with serving(maxmemory_bytes=limit) as server:
+    """The limit has room for few of these keys, so their loading pauses."""
+    async with serving() as server:
         client, keyspace = LiveClient(server.io.connect()), server.node.keyspace
+        await client.ask(*[f"SET other:{n} {'v' * 1000}" for n in range(100)])
         await trio.sleep(1)
         for _ in range(10):
-            await client.ask(*[f"SET key:{n} v EX 10" for n in range(20)])
+            await client.ask(*[f"SET key:{n} {'v' * 1000} EX 10" for n in range(20)])
         keyspace.databases[0].drop_cache()
+        await client.ask(f"CONFIG SET maxmemory {limit}")
+        monkeypatch.setattr("meridian_resp.server.expiry._OUTDATED_ITEMS_MIN", 50)
         await trio.sleep(1)
         assert len(keyspace.expiry_index) < 200
         await trio.sleep(10)
-        assert keys_left(server) == 0
+        assert keys_left(server) == 100
