@@ -8,6 +8,7 @@ Reads and writes are synchronous calls from the reactor's task. Slow work is don
     keeper     preallocates log segments, seals memtables, allows writes again after errors
     flusher    turns sealed segments into level-0 tables
     compactor  merges tables
+    garbage    finds the tables that have much deleted data
     space      measures a disk that is nearly full, and has compactions free space
     executor   worker processes that run the jobs of the flusher and the compactor
 
@@ -195,6 +196,7 @@ class Engine:
                 nursery.start_soon(self._flusher.run)
                 nursery.start_soon(self._flushed_segments.run)
                 nursery.start_soon(self._compactor.run)
+                nursery.start_soon(self._compactor.garbage.run)
                 nursery.start_soon(self.space.run)
                 task_status.started()
         finally:

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from storage.compaction.flush import flush_memtables
+from storage.compaction.garbage import GarbageFinder
 from storage.compaction.job import CompactionJob, FlushJob, JobResult
-from storage.compaction.picker import pick, prepare_clear, reclaim
+from storage.compaction.picker import free_garbage, pick, prepare_clear, reclaim
 from storage.compaction.salvage import doubtful, salvage
 from storage.compaction.set_aside import close_gaps, set_aside
 from storage.errors import CorruptionError, StorageError
@@ -61,6 +62,7 @@ class Compactor:
 
     Attributes:
         wakeup: ring it when a compaction may be due.
+        garbage: reports tables with much deleted data. The owner runs it as a task.
         is_reclaiming: set it to free all the disk space that can be freed.
         wasted_bytes: bytes written while `is_reclaiming`, minus `WORTH` times the bytes freed.
         compactions, failures: counters for statistics.
@@ -84,6 +86,7 @@ class Compactor:
         on_compacted: Callable[[int, float], None],
     ) -> None:
         self.wakeup = Wakeup()
+        self.garbage = GarbageFinder(tables, self.wakeup)
         self.live_keyspaces = live_keyspaces
         self._on_expired = on_expired
         self._on_compacted = on_compacted
@@ -112,6 +115,7 @@ class Compactor:
     def note_flush(self) -> None:
         self._clean = set()
         self.wakeup.ring()
+        self.garbage.wakeup.ring()
 
     async def run(self) -> None:
         """Compacts until cancelled. Cancellation abandons the running compaction."""
@@ -162,11 +166,24 @@ class Compactor:
         live, room = self.live_keyspaces(), self._room_bytes()
         job = pick(version, options, live, pointers=pointers, busy=busy, room_bytes=room)
         # Pinned tables stay on disk, so rewriting them would only take more space.
-        if job or busy or room is None or not self.is_reclaiming or tables.has_pins:
+        if job or busy or room is None or tables.has_pins:
             return job
+        if not self.is_reclaiming:
+            return self._pick_garbage(live, room)
         return reclaim(
             version, options, live, pointers=pointers, room_bytes=room, clean=self._clean
         )
+
+    def _pick_garbage(self, live: LiveKeyspaces | None, room_bytes: int) -> CompactionJob | None:
+        version, garbage = self._tables.version, self.garbage
+        garbage.to_rewrite -= self._clean
+        while numbers := garbage.to_merge or garbage.to_rewrite:
+            is_merge = numbers is garbage.to_merge
+            job = free_garbage(version, self.options, live, numbers.pop(), is_merge=is_merge)
+            # A job without room may come again. On a disk that is nearly full, `reclaim` runs.
+            if job is not None and job.input_bytes <= room_bytes:
+                return job
+        return None
 
     async def survey(self, number: int) -> tuple[Loss, Counter[int]] | None:
         """Returns the unreadable part of a table, and the doubtful records per keyspace id.
@@ -256,6 +273,7 @@ class Compactor:
         result = JobResult() if job.is_move else await self.merge(job)
         await self._installer.install(lambda: job.edit(result), _installed)
         clean |= {table.number for table in result.tables}
+        self.garbage.wakeup.ring()
         if self.is_reclaiming and not job.is_move:
             freed = max(0, job.input_bytes - result.bytes_written)
             self.wasted_bytes = max(0, self.wasted_bytes + result.bytes_written - WORTH * freed)

@@ -22,7 +22,8 @@ byte is thus rewritten about log2(total / flushed) times instead of ten times pe
 reads check more runs, and up to half of the space may be taken by outdated records.
 
 When nothing else is due, both strategies rewrite the tables that begin and end with records of
-deleted keyspaces. This frees the space after FLUSHALL.
+deleted keyspaces. This frees the space after FLUSHALL. The tables that garbage.py reports
+come last (`free_garbage`).
 
 A merge needs room for its outputs. If its inputs are larger than the room, smaller steps replace
 it (`descend`): tables move down one by one, and a table that overlaps too many others is split
@@ -99,6 +100,32 @@ def pick(
         is_in_place = job.first_level == job.output_level
         if not is_in_place and len(version.levels) <= options.levels_max:
             job = planner.descend(job.first_level, pointers or {}, room_bytes)
+    return evolve(job, live_keyspaces=live_keyspaces)
+
+
+def free_garbage(
+    version: Version,
+    options: StorageOptions,
+    live_keyspaces: LiveKeyspaces | None,
+    number: int,
+    *,
+    is_merge: bool,
+) -> CompactionJob | None:
+    """Returns the job that merges a table into the next level, or else rewrites it in its own.
+
+    None if the table is gone, or has no level below it to merge with. No table may be busy.
+    """
+    found = version.find(number)
+    if found is None or (is_merge and found[0] + 1 >= len(version.levels)):
+        return None
+    level, table = found
+    planner = _Planner(version, options, frozenset())
+    if level == 0:
+        job = planner.merge_level0()
+    else:
+        below = version.overlapping(level + 1, table.smallest, table.end) if is_merge else ()
+        inputs = [InputTable(level, table), *[InputTable(level + 1, other) for other in below]]
+        job = planner.make_job(inputs, level + is_merge, pointer=None)
     return evolve(job, live_keyspaces=live_keyspaces)
 
 

@@ -1,0 +1,103 @@
+"""Finds the tables whose compaction frees much space, although no level is due.
+
+A deletion adds little to its level: one tombstone for a key or a whole collection. The levels
+would thus never become due for it, and the deleted data below would stay on disk.
+
+The first and last keys of the tables serve as a sample of the data, weighted by size. A table is
+reported in two cases:
+
+* It begins or ends with an element of a deleted collection. It is then rewritten in its level.
+* Its tombstones delete most of the sample below it. It is then merged into the next level.
+
+The results are only hints: the merge decides which records it drops.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from storage.errors import CorruptionError
+from storage.keys import DRAFT_MARKER, owner_of
+from storage.records import generation_of, is_tombstone
+from storage.wakeup import Wakeup
+
+if TYPE_CHECKING:
+    from storage.sstable.metadata import TableMetadata
+    from storage.table_set import TableSet
+
+#: The pause before each table. Its lookups run in the serving process and may read from disk.
+_PAUSE_S: Final = 0.02
+#: Limits the lookups for the tombstones of one table.
+_SAMPLES_MAX: Final = 32
+
+
+class GarbageFinder:
+    """Checks the tables of one engine after they have changed.
+
+    Attributes:
+        wakeup: ring it after a flush or a compaction.
+        to_rewrite, to_merge: numbers of the reported tables. The compactor removes them.
+    """
+
+    def __init__(self, tables: TableSet, found: Wakeup) -> None:
+        self.wakeup = Wakeup()
+        self.to_rewrite: set[int] = set()
+        self.to_merge: set[int] = set()
+        self._tables = tables
+        self._found = found
+
+    async def run(self) -> None:
+        while True:
+            await self.check_tables()
+            await self.wakeup.wait()
+
+    async def check_tables(self) -> None:
+        for level, tables in enumerate(self._tables.version.levels):
+            for table in tables:
+                if table.tombstones or owner_of(table.smallest) or owner_of(table.largest):
+                    await trio.sleep(_PAUSE_S)
+                    with suppress(CorruptionError):  # the table set records the damage
+                        self._check(level, table)
+
+    def _check(self, level: int, table: TableMetadata) -> None:
+        if table not in self._tables.version.overlapping(level, table.smallest, table.end):
+            return
+        if table.tombstones and self._deletes_most(level, table):
+            self.to_merge.add(table.number)
+            self._found.ring()
+        elif level and any(self._is_unused(table, key) for key in (table.smallest, table.largest)):
+            self.to_rewrite.add(table.number)
+            self._found.ring()
+
+    def _deletes_most(self, level: int, table: TableMetadata) -> bool:
+        version, keys = self._tables.version, list[bytes]()
+        for deeper in range(level + 1, len(version.levels)):
+            for other in version.overlapping(deeper, table.smallest, table.end):
+                keys += other.smallest, other.largest
+        keys = [key for key in keys if table.smallest <= key <= table.largest]
+        sample = keys[:: len(keys) // _SAMPLES_MAX + 1]
+        records = filter(None, map(self._tables.table(table.number).get, sample))
+        return 2 * sum(map(is_tombstone, records)) > len(sample)
+
+    def _is_unused(self, table: TableMetadata, key: bytes) -> bool:
+        """Returns whether a merge drops this key for its generation (`merge._Generations`)."""
+        owner = owner_of(key)
+        if not owner:
+            return False
+        prefix, metadata = key[: len(owner) + 8], self._live_record(owner)
+        if metadata and generation_of(metadata) == int.from_bytes(prefix[len(owner) :]):
+            return False
+        record = self._tables.table(table.number).get(key)
+        if record is None or is_tombstone(record):
+            return False
+        return self._live_record(prefix + DRAFT_MARKER) is None
+
+    def _live_record(self, key: bytes) -> bytes | None:
+        for table in self._tables.version.candidates(key):
+            record = self._tables.table(table.number).get(key)
+            if record is not None:
+                return None if is_tombstone(record) else record
+        return None

@@ -1,0 +1,93 @@
+"""Deleted data leaves the disk although no level is due."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from storage.blocking import run_inline
+from storage.engine import Engine
+from storage.keys import DRAFT_MARKER, element_key, element_prefix, metadata_key
+from storage.options import CompactionStrategy, StorageOptions
+from storage.records import (
+    Record,
+    RecordType,
+    WriteBatch,
+    encode_record,
+    encode_string,
+    encode_tombstone,
+)
+from tests.harness.crashable_files import CrashableFileSystem
+
+KEY = metadata_key(1, b"list")
+VALUE = bytes(200)
+ELEMENT = encode_record(Record(1, VALUE, RecordType.ELEMENT))
+ELEMENTS = [(element_key(KEY, 1, 1, index.to_bytes(4)), ELEMENT) for index in range(2000)]
+STRINGS = [(metadata_key(1, b"%d" % index), encode_string(1, VALUE)) for index in range(2000)]
+HEADER = KEY, encode_record(Record(1, type=RecordType.LIST, generation=1))
+
+
+@pytest.fixture(params=CompactionStrategy)
+async def engine(request: pytest.FixtureRequest, nursery: trio.Nursery) -> AsyncIterator[Engine]:
+    options = StorageOptions(
+        "sim",
+        compaction=request.param,
+        segment_bytes_override=1 << 16,
+        table_bytes_override=1 << 14,
+        level1_bytes_override=1 << 16,
+        level0_compaction_tables=2,
+        workers=0,
+        compaction_throughput_mb=0,
+    )
+    engine = Engine(options, CrashableFileSystem(), run_blocking=run_inline)
+    await nursery.start(engine.run)
+    yield engine
+
+
+async def write(
+    engine: Engine,
+    autojump_clock: MockClock,
+    entries: list[tuple[bytes, bytes]],
+    batch_size: int = 100,
+) -> int:
+    """Flushes each batch, and returns the size of the tables when the compactions have ended."""
+    for start in range(0, len(entries), batch_size):
+        batch = WriteBatch()
+        batch.entries.extend(entries[start : start + batch_size])
+        engine.store.commit(batch)
+        await engine.flush()
+        await trio.sleep(60)
+    return sum(level.bytes for level in engine.statistics().levels)
+
+
+@pytest.mark.parametrize("record", [encode_tombstone(2), encode_string(2, b"new")])
+async def test_deleted_or_replaced_collection_frees_its_space(
+    engine: Engine, autojump_clock: MockClock, record: bytes
+) -> None:
+    full = await write(engine, autojump_clock, [HEADER, *ELEMENTS])
+    assert await write(engine, autojump_clock, [(KEY, record)]) < full / 10
+    assert engine.store.get(KEY) in (record, None)
+
+
+async def test_deleted_strings_free_their_space(engine: Engine, autojump_clock: MockClock) -> None:
+    full = await write(engine, autojump_clock, STRINGS)
+    assert (
+        await write(
+            engine, autojump_clock, [(key, encode_tombstone(2)) for key, _ in STRINGS], 1000
+        )
+        < full / 4
+    )
+
+
+@pytest.mark.parametrize("first", [HEADER, (element_prefix(KEY, 1) + DRAFT_MARKER, ELEMENT)])
+async def test_live_data_is_not_rewritten(
+    engine: Engine, autojump_clock: MockClock, first: tuple[bytes, bytes]
+) -> None:
+    await write(engine, autojump_clock, [first, *ELEMENTS[1:], *STRINGS])
+    before = engine.statistics()
+    assert before.levels[0].tables == 0
+    await write(engine, autojump_clock, [(key, encode_tombstone(2)) for key, _ in STRINGS[:100]])
+    assert engine.statistics().compactions == before.compactions
