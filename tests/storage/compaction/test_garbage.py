@@ -74,12 +74,8 @@ async def test_deleted_or_replaced_collection_frees_its_space(
 
 async def test_deleted_strings_free_their_space(engine: Engine, autojump_clock: MockClock) -> None:
     full = await write(engine, autojump_clock, STRINGS)
-    assert (
-        await write(
-            engine, autojump_clock, [(key, encode_tombstone(2)) for key, _ in STRINGS], 1000
-        )
-        < full / 4
-    )
+    tombstones = [(key, encode_tombstone(2)) for key, _ in STRINGS]
+    assert await write(engine, autojump_clock, tombstones, batch_size=1000) < full / 4
 
 
 @pytest.mark.parametrize("first", [HEADER, (element_prefix(KEY, 1) + DRAFT_MARKER, ELEMENT)])
