@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from cluster.metadata.values import COPIES_PREFIX, TAKEN_BACK_PREFIX
-from cluster.overview import KEEPS_COPIES
+from cluster.overview import KEEPS_COPIES, STARTING
 from cluster.slots import SlotSet
 from tools.ctl.cluster import Cluster, Node, Status, cluster_of
 from tools.ctl.commands import add_command, add_group
@@ -91,10 +91,12 @@ def run_failover(options: argparse.Namespace) -> Iterator[Line]:
     """Accepts the loss of all members in a datacenter."""
     name = options.accept_loss
     with cluster_of(options) as cluster:
+        before = cluster.status()
+        if STARTING in before.troubles:
+            raise Failure(STARTING)  # such a node has no map, so it lists no members
         nodes = [it.node for it in cluster.nodes() if it.is_member and it.datacenter == name]
         if not nodes:
             raise Failure(f"no member is in datacenter {name}; meridian-ctl nodes lists them")
-        before = cluster.status()
         if not any(setting.startswith(COPIES_PREFIX) for setting in before.settings):
             _require_consent_to_empty(cluster, nodes, options.accept_empty)
         if (yield from accept_loss(cluster, nodes, options)):

@@ -24,6 +24,7 @@ from cluster.metadata.commands import (
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import MetadataStatus
 from cluster.metadata.values import ClusterMap, MemberState
+from cluster.overview import STARTING
 from cluster.placement.planning import make_cluster_plan
 from cluster.reports import CopiesReport, RemoteReport
 from cluster.requests import Done, Request
@@ -31,6 +32,7 @@ from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, member, node_id, run
 from tests.cluster.placement.test_keeping import capable, cluster_with, restart, settled
+from tests.harness.cluster_statistics import statistics_of
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands import datacenters
@@ -88,6 +90,21 @@ def test_a_failover_without_copies_empties_only_the_named_slots(
     assert code == expected
     assert any(isinstance(it, AcceptLoss) for it in requests) == (not expected)
     assert ("--accept-empty '0-16383'" in complaint) == bool(expected)
+
+
+def test_a_failover_through_a_starting_node_says_to_try_again(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    cluster = fake_cluster()
+    cluster.is_starting, cluster.figures = True, statistics_of(with_copies())
+    code, _, complaint = ran(cluster, capsys, "datacenter", "failover", "--accept-loss", "dc1")
+    assert code == 1 and STARTING in complaint
+
+
+def test_a_failover_names_a_datacenter_without_members(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = fake_cluster(with_copies())
+    code, _, complaint = ran(cluster, capsys, "datacenter", "failover", "--accept-loss", "dc3")
+    assert code == 1 and "no member is in datacenter dc3" in complaint
 
 
 def test_a_failover_that_leaves_the_home_in_the_lost_datacenter_fails(
