@@ -123,7 +123,8 @@ class Compactor:
         while True:
             failures = self.failures
             if not await self.step():
-                await self.wakeup.wait()
+                # The release of a pin rings no wakeup, and `_pick` may have waited for it.
+                await self.wakeup.wait(RETRY_MAX_S if self._tables.has_pins else None)
             elif self.failures > failures:
                 await trio.sleep(pause_s)
                 pause_s = min(RETRY_MAX_S, 2 * pause_s)
@@ -151,6 +152,7 @@ class Compactor:
                 return True
             self.failures += 1
             self.has_failed = True
+            self.garbage.wakeup.ring()  # the job may have used up a report
             logger.error("a compaction into level %d failed: %s", job.output_level, error)
             return True
         finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import AsyncIterator
 
 import pytest
@@ -21,6 +22,7 @@ from storage.records import (
     encode_tombstone,
 )
 from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.failing_files import FailWhile
 
 KEY = metadata_key(1, b"list")
 VALUE = bytes(200)
@@ -87,3 +89,25 @@ async def test_live_data_is_not_rewritten(
     assert before.levels[0].tables == 0
     await write(engine, autojump_clock, [(key, encode_tombstone(2)) for key, _ in STRINGS[:100]])
     assert engine.statistics().compactions == before.compactions
+
+
+async def test_space_is_freed_after_a_backup(engine: Engine, autojump_clock: MockClock) -> None:
+    full = await write(engine, autojump_clock, [HEADER, *ELEMENTS])
+    async with engine.backups.pin_all():
+        await write(engine, autojump_clock, [(KEY, encode_tombstone(2))])
+    await trio.sleep(120)
+    assert sum(level.bytes for level in engine.statistics().levels) < full / 10
+
+
+async def test_failed_compactions_are_repeated(engine: Engine, autojump_clock: MockClock) -> None:
+    full, files = await write(engine, autojump_clock, [HEADER, *ELEMENTS]), engine.store.files
+    assert isinstance(files, CrashableFileSystem)
+    batch = WriteBatch()
+    batch.put(KEY, encode_tombstone(2))
+    engine.store.commit(batch)
+    await engine.flush()
+    files.on_call = FailWhile(errno.EMFILE, lambda operation, _: operation == "map")
+    await trio.sleep(3600)
+    files.on_call = None
+    await trio.sleep(120)
+    assert sum(level.bytes for level in engine.statistics().levels) < full / 10
