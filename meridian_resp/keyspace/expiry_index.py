@@ -16,6 +16,8 @@ from sortedcontainers import SortedList
 ITEMS_MAX: Final = 2_000_000
 BUCKET_MS: Final = 100
 _PRUNED_PER_SLICE: Final = 50
+#: Pruning compares an item with at most this many others. A larger set takes long to grow.
+_COMPARED_MAX: Final = 50_000
 #: Later than any bucket.
 _NEVER: Final = 1 << 63
 
@@ -31,6 +33,8 @@ class ExpiryIndex:
         #: The earliest bucket that lacks items.
         self._first_incomplete = _NEVER
         self._taken: list[tuple[int, int, bytes]] = []
+        #: Items that `prune` has kept in its current bucket, and that are still there.
+        self._kept: set[tuple[int, bytes]] = set()
 
     def __len__(self) -> int:
         return self._size
@@ -96,7 +100,7 @@ class ExpiryIndex:
         return due
 
     def prune(self, is_needed: Callable[[int, int, bytes], bool]) -> Generator[None, None, None]:
-        """Removes outdated items, and those that are repeated within a slice.
+        """Removes outdated and repeated items. Only one call may be in progress.
 
         The index may change between the slices.
 
@@ -107,9 +111,13 @@ class ExpiryIndex:
         while (position := self._order.bisect_left(bucket)) < len(self._order):
             if self._order[position] != bucket:
                 bucket, start = self._order[position], 0
+            if not start or len(self._kept) > _COMPARED_MAX:
+                self._kept.clear()
             items = self._buckets[bucket]
             part = items[start : start + _PRUNED_PER_SLICE]
-            kept = [item for item in dict.fromkeys(part) if is_needed(bucket, *item)]
+            new = [item for item in dict.fromkeys(part) if item not in self._kept]
+            kept = [item for item in new if is_needed(bucket, *item)]
+            self._kept.update(kept)
             items[start : start + len(part)] = kept
             self._size -= len(part) - len(kept)
             start += len(kept)
@@ -119,11 +127,14 @@ class ExpiryIndex:
             if start >= len(items):
                 bucket, start = bucket + 1, 0
             yield
+        self._kept.clear()
 
     def _take(self, bucket: int, limit: int) -> list[tuple[int, bytes]]:
         items = self._buckets[bucket]
         taken = items[-limit:]
         del items[-limit:]
+        if self._kept:
+            self._kept.difference_update(taken)
         if not items:
             del self._buckets[bucket]
             self._order.remove(bucket)

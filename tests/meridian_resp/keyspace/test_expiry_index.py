@@ -81,3 +81,24 @@ def test_pruning_loses_no_needed_item_while_the_index_changes(
     size = len(index)
     left = sorted(number for _, number, _ in iter(index.take_first, None))
     assert (left, size) == (sorted(number for number in needed if number % 2), len(left))
+
+
+def test_pruning_removes_repeated_items_of_many_keys_with_the_same_expiry() -> None:
+    index = ExpiryIndex()
+    for number in range(3000):
+        index.add(100, number % 300, b"counter")
+    list(index.prune(lambda *_: True))
+    assert len(index) == 300
+
+
+def test_pruning_keeps_an_item_that_is_taken_and_added_again() -> None:
+    index = ExpiryIndex()
+    for number in range(60):
+        index.add(100, number, b"key")
+    pruning = index.prune(lambda *_: True)
+    next(pruning)
+    index.take_due(1000, 60)
+    for number in reversed(range(60)):
+        index.add(100, number, b"key")
+    list(pruning)
+    assert len(index) == 60
