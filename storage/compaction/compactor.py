@@ -178,7 +178,9 @@ class Compactor:
 
     def _pick_garbage(self, live: LiveKeyspaces | None, room_bytes: int) -> CompactionJob | None:
         version, garbage = self._tables.version, self.garbage
-        garbage.to_rewrite -= self._clean
+        current = version.numbers()
+        garbage.to_merge &= current
+        garbage.to_rewrite &= current - self._clean
         while numbers := garbage.to_merge or garbage.to_rewrite:
             is_merge = numbers is garbage.to_merge
             job = free_garbage(version, self.options, live, numbers.pop(), is_merge=is_merge)

@@ -12,6 +12,7 @@ from trio.testing import MockClock
 from storage.blocking import run_inline
 from storage.engine import Engine
 from storage.keys import DRAFT_MARKER, element_key, element_prefix, metadata_key
+from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
 from storage.records import (
     Record,
@@ -111,3 +112,15 @@ async def test_failed_compactions_are_repeated(engine: Engine, autojump_clock: M
     files.on_call = None
     await trio.sleep(120)
     assert sum(level.bytes for level in engine.statistics().levels) < full / 10
+
+
+async def test_replaced_tables_are_not_searched_one_by_one(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reports pile up while levels are due. A search takes 1 ms with 16,000 tables."""
+    searched, compactor = list[int](), engine._compactor
+    monkeypatch.setattr(Version, "find", lambda _, number: searched.append(number))
+    compactor.garbage.to_merge.update(range(100))
+    compactor.garbage.to_rewrite.update(range(100))
+    assert not await compactor.step()
+    assert not searched
