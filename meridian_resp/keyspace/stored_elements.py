@@ -259,10 +259,15 @@ class StoredElements:
         self._unsorted = 0
 
     def wait_until_sorted(self) -> None:
-        """Raises NotInMemory for `sorting`, but not twice in a row: writers may be faster."""
-        self._has_waited = not self._has_waited and self._store.prepare_scan(self._prefix)
-        if self._has_waited:
-            raise NotInMemory(self.sorting())
+        """Raises NotInMemory for `sorting`, but not right after it: writers may be faster."""
+        has_waited, self._has_waited = self._has_waited, False
+        if not has_waited and self._store.prepare_scan(self._prefix):
+            raise NotInMemory(self._waiting())
+
+    def _waiting(self) -> Steps[None]:
+        # Dispatch may drop these steps and run the command again, which must not count as a wait.
+        yield from self.sorting()
+        self._has_waited = True
 
     def compute(self, name: Hashable, steps: Steps[T]) -> T:
         """Runs a job that locks the key; returns its result. Raises NotInMemory."""

@@ -358,6 +358,18 @@ def test_a_scan_returns_names_with_the_same_crc_together(server: Server) -> None
     assert server.reply(f"SSCAN s {2**32}") == ["0", []]
 
 
+@pytest.mark.parametrize("pipelined", [[], ["PING"]])
+def test_a_scan_sorts_new_records_in_slices(
+    server: Server, monkeypatch: pytest.MonkeyPatch, pipelined: list[str]
+) -> None:
+    monkeypatch.setattr(key_order, "STEP_KEYS", 10)
+    for _ in range(2):
+        server.reply(f"SADD s {' '.join(NAMES)}", f"SREM s {' '.join(NAMES)}")
+        assert server.begin(server.slow, "SSCAN s 0", *pipelined) == []
+        assert server.finish(server.slow)[0][0] != "0"
+        trio.run(server.compact)
+
+
 def test_a_scan_does_not_pass_all_tombstones_at_once(server: Server) -> None:
     server.reply(f"SADD s {' '.join(NAMES)}", f"SREM s {' '.join(NAMES)}")
     cursor, calls = "", []
