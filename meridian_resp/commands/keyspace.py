@@ -24,7 +24,10 @@ from meridian_resp.session.outcomes import Outcome, Slices
 from meridian_resp.session.registry import Argument, Flag, Group
 
 if TYPE_CHECKING:
+    from random import Random
+
     from meridian_resp.keyspace.database import Database
+    from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.session.context import Context
 
 INVALID_CURSOR: Final = "ERR invalid cursor"
@@ -49,7 +52,9 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
 @command(
     "SCAN", arity=-2, flags=Flag.READONLY, group=Group.GENERIC, since="2.8.0",
     summary="Returns some of the keys, and the cursor for the next call.",
-    complexity="O(COUNT + S) per call, where S is the number of keys in the current slot.",
+    complexity="O(COUNT + S) per call, where S is the number of keys in the current slot,"
+    " including deleted ones until compaction drops them; other clients are served at the same"
+    " time.",
     categories=["@keyspace"],
     arguments=[
         integer("cursor"),
@@ -60,12 +65,28 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
     history=[("6.0.0", "First version with `TYPE`.")],
     tips=["nondeterministic_output", "request_policy:special", "response_policy:special"],
 )  # fmt: skip
-def scan_keys(context: Context, arguments: list[bytes]) -> Reply:
+def scan_keys(context: Context, arguments: list[bytes]) -> Outcome:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
     cursor = scan_cursor(arguments[1])
     pattern, count, type_name = scan_options(arguments[2:], with_type=True)
     kinds = None if type_name is None else _kinds_of_name(type_name)
-    cursor, found = scan(context.database, cursor, count)
+    return _begin(_scan_reply(context.database, cursor, count, pattern, kinds))
+
+
+def _begin(steps: Steps[Reply]) -> Outcome:
+    """Runs the first slice; returns the reply if that was the only one."""
+    try:
+        next(steps)
+    except StopIteration as stop:
+        reply: Reply = stop.value
+        return reply
+    return Slices(steps)
+
+
+def _scan_reply(
+    database: Database, cursor: int, count: int, pattern: bytes, kinds: list[int] | None
+) -> Steps[Reply]:
+    cursor, found = yield from scan(database, cursor, count)
     keys = [key for key, kind in found if kinds is None or kind in kinds]
     if pattern != b"*":
         matches = matcher(pattern)
@@ -168,9 +189,13 @@ def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None
     categories=["@keyspace"],
     tips=["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
 )  # fmt: skip
-def randomkey(context: Context, arguments: list[bytes]) -> Reply:
+def randomkey(context: Context, arguments: list[bytes]) -> Outcome:
     """RANDOMKEY: null in an empty database."""
-    key = random_key(context.database, context.random)
+    return _begin(_random_reply(context.database, context.random))
+
+
+def _random_reply(database: Database, rng: Random) -> Steps[Reply]:
+    key = yield from random_key(database, rng)
     return None if key is None else bulk(key)
 
 

@@ -9,13 +9,15 @@ created again.
 
 from __future__ import annotations
 
+import heapq
 import itertools
 import random
 import zlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
 from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
+from meridian_resp.keyspace.jobs import Steps
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import has_expiring_fields, key_expiry_of, live_of
@@ -36,6 +38,8 @@ EXAMINED_MAX: Final = 10_000
 #: Records per slice of a long command: a fraction of a millisecond, since it delays the whole
 #: tick.
 SLICE_RECORDS: Final = 200
+#: Records or cached keys per slice of SCAN and RANDOMKEY. Most calls should need only one slice.
+_SEARCHED_MAX: Final = 1000
 _PREPARATIONS_MAX: Final = 400
 #: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
 #: proportional to the number of empty slots before it.
@@ -95,33 +99,45 @@ def _has_expired(state: KeyspaceState, record: bytes, now_ms: int) -> bool:
     return not (is_hash and is_living(live_of(record, state.collections), now_ms))
 
 
-def scan(database: Database, cursor: int, count: int) -> tuple[int, list[tuple[bytes, int]]]:
+def scan(
+    database: Database, cursor: int, count: int
+) -> Steps[tuple[int, list[tuple[bytes, int]]]]:
     """Returns the next cursor of SCAN, 0 at the end, and about `count` (key, type) pairs.
 
     Keys with equal hashes are returned together, so there may be more than `count`. There may be
     fewer or none if many records were skipped. Expired keys are deleted by effects.
+
+    A call reads whole slots, including their tombstones. Only a full slot takes several slices.
     """
     slot, bound = cursor >> 32, cursor & 0xFFFFFFFF
     if slot >= SLOT_COUNT:
         return 0, []
     found: list[tuple[bytes, int]] = []
     in_slot: list[tuple[int, bytes, int]] = []
-    current = slot
-    walk = _walk(database, _slot_bytes(slot))
-    for examined, (storage_key, key, kind, is_alive) in enumerate(walk):
-        at = storage_key[0] << 8 | storage_key[1]
-        if at != current:
-            cursor = _take(in_slot, found, count, current)
-            if cursor:
-                return cursor, found
-            if len(found) >= count or examined >= EXAMINED_MAX:
-                return at << 32, found
-            in_slot, current = [], at
-        if is_alive:
-            order = zlib.crc32(key)
-            if at != slot or order >= bound:
-                in_slot.append((order, key, kind))
-    return _take(in_slot, found, count, current), found
+    current, examined = slot, 0
+    start = _slot_bytes(slot)
+    while True:
+        pause_at = examined + _SEARCHED_MAX
+        for storage_key, key, kind, is_alive in _walk(database, start):
+            at = storage_key[0] << 8 | storage_key[1]
+            if at != current:
+                cursor = _take(in_slot, found, count, current)
+                if cursor:
+                    return cursor, found
+                if len(found) >= count or examined >= EXAMINED_MAX:
+                    return at << 32, found
+                in_slot, current, pause_at = [], at, examined + _SEARCHED_MAX
+            if is_alive:
+                order = zlib.crc32(key)
+                if at != slot or order >= bound:
+                    in_slot.append((order, key, kind))
+            examined += 1
+            if examined == pause_at:
+                start = after_prefix(storage_key)
+                break
+        else:
+            return _take(in_slot, found, count, current), found
+        yield
 
 
 def _take(
@@ -131,9 +147,8 @@ def _take(
     if len(found) + len(in_slot) <= count:
         found.extend([(key, kind) for _, key, kind in in_slot])
         return 0
-    in_slot.sort()
     room = max(count - len(found), 1)
-    last = in_slot[room - 1][0]
+    last = heapq.nsmallest(room, in_slot)[-1][0]
     taken = [(key, kind) for order, key, kind in in_slot if order <= last]
     found.extend(taken)
     if len(taken) == len(in_slot):
@@ -232,47 +247,71 @@ def walk_expiring(
             yield
 
 
-def random_key(database: Database, rng: random.Random) -> bytes | None:
+def random_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
     """Returns a random key, or None if there is none.
 
     Keys in slots with few keys are more likely. If the first search in storage finds no key, for
-    example among the records left by FLUSHDB, the key is chosen from the cache. During CLIENT
-    PAUSE, or while the log cannot be written, the search gives up after ten thousand expired keys.
-    It cannot be sliced, so it trusts the counts of keys, and skips the partitions without any.
+    example among the records left by FLUSHDB, the key is chosen from the cache. Only then does the
+    search take several slices. During CLIENT PAUSE, or while the log cannot be written, it gives
+    up after ten thousand expired keys. It trusts the counts of keys, and skips the partitions
+    without any.
     """
     if not database.expects_keys:
         return None
-    start = rng.randrange(SLOT_COUNT)
-    key = _key_near(database, rng, start, EXAMINED_MAX)
+    key = _key_near(database, rng, _slot_bytes(rng.randrange(SLOT_COUNT)))
     if key is None:
-        key = _cached_key(database, rng)
+        key = yield from _cached_key(database, rng)
+    if key is not None:
+        return key
     # If expired keys cannot be deleted, they would be visited again in every call.
     state = database.state
-    are_kept = state.is_paused or not state.may_log or state.keeps_expired
-    bound = EXAMINED_MAX if are_kept else None
-    return _key_near(database, rng, 0, bound) if key is None else key
+    if state.is_paused or not state.may_log or state.keeps_expired:
+        return _key_near(database, rng, _slot_bytes(0))
+    key = yield from _stored_key(database, rng)
+    # Between the slices, a key may have been created behind the search. Then it is cached.
+    return (yield from _cached_key(database, rng)) if key is None else key
 
 
-def _key_near(
-    database: Database, rng: random.Random, slot: int, examined_max: int | None
-) -> bytes | None:
-    """Returns a random key of the first non-empty slots from `slot` on, or None.
+def _stored_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
+    """Returns one of the first keys in storage, however many tombstones precede them."""
+    start = _slot_bytes(0)
+    while True:
+        records = _walk_expected(database.parts(start, SYSTEM_PREFIX))
+        for passed, (storage_key, _, kind, is_alive) in enumerate(records, 1):
+            if is_alive and kind != Kind.SYSTEM:
+                return _key_near(database, rng, storage_key)
+            if passed == _SEARCHED_MAX:
+                start = after_prefix(storage_key)
+                break
+        else:
+            return None
+        del records  # otherwise it would keep a memtable alive until the next slice
+        yield
 
-    The search wraps around after the last slot. Examines at most `examined_max` records.
+
+def _walk_expected(
+    parts: Iterable[tuple[Database, bytes, bytes]],
+) -> Iterator[tuple[bytes, bytes, int, bool]]:
+    """Like `_walk`, for those of `parts` whose count of keys is not 0."""
+    for part, first, end in parts:
+        if part.expects_keys:
+            yield from _walk_part(part, first, end)
+
+
+def _key_near(database: Database, rng: random.Random, start: bytes) -> bytes | None:
+    """Returns a random key of the first non-empty slots from a storage key on, or None.
+
+    The search wraps around after the last slot. Examines at most `EXAMINED_MAX` records.
     """
     current = -1
     keys: list[bytes] = []
-    start = _slot_bytes(slot)
     parts = itertools.chain(
         database.parts(start, SYSTEM_PREFIX), database.parts(_slot_bytes(0), start)
     )
-    walks = (_walk_part(part, first, end) for part, first, end in parts if part.expects_keys)
-    records = itertools.islice(itertools.chain.from_iterable(walks), examined_max)
+    records = itertools.islice(_walk_expected(parts), EXAMINED_MAX)
     for examined, (storage_key, key, kind, is_alive) in enumerate(records):
         at = storage_key[0] << 8 | storage_key[1]
         if keys and at != current and (len(keys) >= _CANDIDATES or examined >= SLICE_RECORDS):
-            break
-        if len(keys) >= EXAMINED_MAX:  # of a very full slot, only the first keys are considered
             break
         current = at
         if is_alive and kind != Kind.SYSTEM:
@@ -280,16 +319,22 @@ def _key_near(
     return rng.choice(keys) if keys else None
 
 
-def _cached_key(database: Database, rng: random.Random) -> bytes | None:
-    """Returns a key from the first non-empty shard of the cache after a random one."""
-    now_ms = database.state.now_ms
-    start = rng.randrange(SHARDS)
+def _cached_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
+    """Returns a key from the first non-empty shard of the cache after a random one.
+
+    Deleted keys are cached too, so the search may pass the whole cache.
+    """
+    start, passed = rng.randrange(SHARDS), 0
     for part, _, _ in database.parts(b"", SYSTEM_PREFIX):
         for offset in range(SHARDS):
-            shard = part.hot[(start + offset) % SHARDS]
+            shard, now_ms = part.hot[(start + offset) % SHARDS], database.state.now_ms
             keys = [key for key, live in shard.items() if is_living(live, now_ms)]
             if keys:
                 return rng.choice(keys)
+            passed += len(shard)
+            if passed >= _SEARCHED_MAX:
+                passed = 0
+                yield
     return None
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import hiredis
 import pytest
 
-from meridian_resp.session.outcomes import Slices
+from meridian_resp.keyspace.scanning import EXAMINED_MAX
+from meridian_resp.session.outcomes import Slices, run_to_end
 from tests.harness.command_runner import CommandRunner
 
 ZERO, ONE, TWO = b":0\r\n", b":1\r\n", b":2\r\n"
@@ -109,6 +110,50 @@ def test_keys_is_long_work(runner: CommandRunner) -> None:
     """KEYS is answered in slices, so that others are served meanwhile."""
     outcome = runner.commands.by_name["keys"].handler(runner, [b"keys", b"*"])
     assert isinstance(outcome, Slices)
+
+
+def after_deletions() -> CommandRunner:
+    """One slot with many tombstones, which precede its only key."""
+    made = CommandRunner()
+    names = [b"{tag}%d" % number for number in range(EXAMINED_MAX + 500)]
+    made.run("MSET", *[word for name in [*names, b"{tag}last"] for word in (name, b"v")])
+    made.run("DEL", *names)
+    return made
+
+
+def begun(runner: CommandRunner, command: bytes) -> Slices:
+    words = command.split()
+    outcome = runner.commands.by_name[words[0].decode()].handler(runner, words)
+    assert isinstance(outcome, Slices)
+    return outcome
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"), [(b"scan 0", [b"0", [b"{tag}last"]]), (b"randomkey", b"{tag}last")]
+)
+def test_many_tombstones_in_a_slot_are_passed_in_slices(command: bytes, expected: object) -> None:
+    runner = CommandRunner(after_deletions().store)
+    assert sum(1 for _ in begun(runner, command).steps) > 5
+    assert parsed(runner.run(*command.split())) == expected
+
+
+def test_randomkey_passes_deleted_keys_of_the_cache_in_slices() -> None:
+    runner = after_deletions()
+    runner.database.forget(b"{tag}last")
+    assert sum(1 for _ in begun(runner, b"randomkey").steps) > 15
+
+
+def test_randomkey_finds_a_key_that_was_renamed_between_slices() -> None:
+    runner = CommandRunner(after_deletions().store)
+    work = begun(runner, b"randomkey")
+    runner.run("RENAME {tag}last {tag}")
+    assert run_to_end(work) == b"$5\r\n{tag}\r\n"
+
+
+def test_a_scan_of_a_full_slot_returns_each_key_once() -> None:
+    runner, names = CommandRunner(), [b"{tag}%d" % number for number in range(2500)]
+    runner.run("MSET", *[word for name in names for word in (name, b"v")])
+    assert sorted(walked(runner, "COUNT 700")) == sorted(names)
 
 
 def test_randomkey(runner: CommandRunner) -> None:

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.scanning import scan
@@ -153,7 +154,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
         found: list[bytes] = []
         cursor = 0
         while True:
-            cursor, some = scan(self.database(index), cursor, 2)
+            cursor, some = finish(scan(self.database(index), cursor, 2))
             found += [key for key, _ in some]
             self.keyspace.apply()
             if not cursor:

@@ -9,6 +9,7 @@ import pytest
 
 from meridian_resp.config.choices import EvictionPolicy
 from meridian_resp.keyspace.database import SHARD_MASK, SHARDS
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import random_key, scan, walk_in_slices
 from meridian_resp.types import collection_classes
@@ -106,15 +107,15 @@ def test_commands_see_what_storage_does_not_have_yet(node: Node) -> None:
         assert whole.get(key) == b"second"
     assert node.all_keys() == expected | {b"new"}
     assert whole.count == 101 == sum(database.count for database in node.databases.values())
-    assert len(scan(whole, 0, 1000)[1]) == 101
+    assert len(finish(scan(whole, 0, 1000))[1]) == 101
     found, cursor = [], 0
     while True:
-        cursor, keys = scan(whole, cursor, 10)
+        cursor, keys = finish(scan(whole, cursor, 10))
         found += [key for key, _ in keys]
         if not cursor:
             break
     assert sorted(found) == sorted(expected | {b"new"})
-    assert random_key(whole, Random(1)) in expected | {b"new"}
+    assert finish(random_key(whole, Random(1))) in expected | {b"new"}
 
 
 def test_deleted_keys_stay_cached_until_their_deletion_is_applied(node: Node) -> None:

@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meridian_resp.keyspace.database import SHARDS, Database
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.scanning import (
@@ -63,7 +64,7 @@ def walked(
     found: list[bytes] = []
     cursor, steps = 0, 0
     while True:
-        cursor, some = scan(database, cursor, count)
+        cursor, some = finish(scan(database, cursor, count))
         found += [key for key, _ in some]
         if between:
             key = between[steps % len(between)]
@@ -101,7 +102,7 @@ def test_a_scan_returns_keys_that_exist_throughout(
 def test_any_cursor_is_safe(cursor: int) -> None:
     """An invented cursor returns keys of the database or ends the scan."""
     present = [b"{tag}%d" % number for number in range(20)]
-    following, some = scan(filled(present)[1], cursor, 3)
+    following, some = finish(scan(filled(present)[1], cursor, 3))
     assert {key for key, _ in some} <= set(present)
     assert 0 <= following < 2**64
 
@@ -113,7 +114,7 @@ def test_a_step_over_nothing_is_bounded() -> None:
         keyspace.effects.delete(database, b"%d" % number)
     keyspace.effects.put_string(database, last, b"v")
     keyspace.apply()
-    cursor, some = scan(database, 0, 10)
+    cursor, some = finish(scan(database, 0, 10))
     assert (cursor > 0, some) == (True, [])
     assert walked(keyspace, database, 10, []) == [last]
 
@@ -186,12 +187,12 @@ def test_random_keys_are_keys() -> None:
     present = [b"a", b"b", b"{tag}1", b"{tag}2"]
     _, database = filled(present)
     rng = random.Random(5)
-    assert {random_key(database, rng) for _ in range(500)} == set(present)
-    assert random_key(filled([])[1], rng) is None
+    assert {finish(random_key(database, rng)) for _ in range(500)} == set(present)
+    assert finish(random_key(filled([])[1], rng)) is None
 
 
 def test_random_key_of_expired_ones() -> None:
-    assert random_key(filled([], [b"a"])[1], random.Random(5)) is None
+    assert finish(random_key(filled([], [b"a"])[1], random.Random(5))) is None
 
 
 def test_random_key_among_many_tombstones() -> None:
@@ -207,9 +208,9 @@ def test_random_key_among_many_tombstones() -> None:
     keyspace.apply()
     keyspace.commit()
     rng = random.Random(5)
-    assert {random_key(database, rng) for _ in range(60)} == {b"", some}
+    assert {finish(random_key(database, rng)) for _ in range(60)} == {b"", some}
     database.drop_cache()
-    assert random_key(database, rng) in (b"", some)
+    assert finish(random_key(database, rng)) in (b"", some)
 
 
 def test_continuous_writes_do_not_stall_a_walk() -> None:
@@ -233,7 +234,7 @@ def test_randomkey_returns_all_keys_about_equally_often(count: int) -> None:
     names = [b"key%d" % number for number in range(count)]
     _, database = filled(names)
     rng = random.Random(1)
-    seen = Counter(random_key(database, rng) for _ in range(50 * count))
+    seen = Counter(finish(random_key(database, rng)) for _ in range(50 * count))
     assert set(seen) == set(names)
     assert 15 <= min(seen.values()) <= max(seen.values()) <= 100
 
@@ -262,7 +263,7 @@ def test_randomkey_does_not_visit_all_expired_keys_at_every_call(is_paused: bool
             yield entry
 
     store.scan = counting  # type: ignore[method-assign] # a stand-in
-    assert random_key(database, random.Random(1)) is None
+    assert finish(random_key(database, random.Random(1))) is None
     keyspace.apply()
     assert (looked_at <= 2 * EXAMINED_MAX) == is_paused
 
