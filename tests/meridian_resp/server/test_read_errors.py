@@ -51,6 +51,20 @@ def replies(server: Server, *commands: str) -> list[Any]:
     return parsed(server.ask(server.client, *commands))
 
 
+@pytest.mark.parametrize("pipelined", [[], ["PING"]])
+def test_a_long_scan_replies_once_if_an_expired_key_is_unreadable(
+    server: Server, pipelined: list[str]
+) -> None:
+    server.reply("DEBUG SET-ACTIVE-EXPIRE 0", "SET {tag}-expired v PX 10")
+    server.reply("MSET " + " ".join(f"{{tag}}{number} v" for number in range(1500)))
+    server.pass_s(1)
+    with unreadable(server, b"{tag}-expired"):
+        found = server.begin(server.slow, "SCAN 0", *pipelined) + server.finish(server.slow)
+        server.step()
+    assert "planted" in str(found[0])
+    assert found[1:] == ["PONG"] * len(pipelined)
+
+
 def test_exec_ends_its_transaction_if_a_watched_key_is_unreadable(server: Server) -> None:
     server.reply("SET watched 1", "WATCH watched")
     with unreadable(server, b"watched"):
