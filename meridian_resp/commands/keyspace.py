@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import (
@@ -15,6 +16,7 @@ from meridian_resp.commands.arguments import (
 from meridian_resp.commands.declarations import integer, word
 from meridian_resp.errors import DB_INDEX, SYNTAX, CommandError, not_in_clusters
 from meridian_resp.keyspace.glob import Matcher, matcher
+from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.kinds import TYPE_NAMES
 from meridian_resp.keyspace.scanning import random_key, scan, walk_in_slices
 from meridian_resp.protocol.replies import OK, Parts, Reply, array, bulk, bulks
@@ -70,23 +72,54 @@ def scan_keys(context: Context, arguments: list[bytes]) -> Outcome:
     cursor = scan_cursor(arguments[1])
     pattern, count, type_name = scan_options(arguments[2:], with_type=True)
     kinds = None if type_name is None else _kinds_of_name(type_name)
-    return _begin(_scan_reply(context.database, cursor, count, pattern, kinds))
+    return _begin(context, partial(_scan_reply, context.database, cursor, count, pattern, kinds))
 
 
-def _begin(steps: Steps[Reply]) -> Outcome:
-    """Runs the first slice; returns the reply if that was the only one."""
+def _begin(context: Context, search: Callable[[bool], Steps[Reply]]) -> Outcome:
+    """Runs the first slice; returns the reply if that was the only one.
+
+    The argument of `search` says whether it may pause. In a transaction or script, a pause would
+    serve no other client, and each slice would sort the changes of the tick again.
+    """
+    steps = search(not context.server.is_in_transaction)
     try:
         next(steps)
     except StopIteration as stop:
         reply: Reply = stop.value
         return reply
-    return Slices(steps)
+    database = context.database
+    return Slices(_continue(database, database.keyspace_id, steps, search))
+
+
+def _continue(
+    database: Database,
+    keyspace_id: int,
+    steps: Steps[Reply],
+    search: Callable[[bool], Steps[Reply]],
+) -> Steps[Reply]:
+    """Runs the other slices, unless the database gets other records, for example by SWAPDB.
+
+    The search may have passed those. It then starts again without pauses, so that it ends.
+    """
+    while database.keyspace_id == keyspace_id:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            reply: Reply = stop.value
+            return reply
+        yield
+    return finish(search(False))
 
 
 def _scan_reply(
-    database: Database, cursor: int, count: int, pattern: bytes, kinds: list[int] | None
+    database: Database,
+    cursor: int,
+    count: int,
+    pattern: bytes,
+    kinds: list[int] | None,
+    may_pause: bool,
 ) -> Steps[Reply]:
-    cursor, found = yield from scan(database, cursor, count)
+    cursor, found = yield from scan(database, cursor, count, may_pause=may_pause)
     keys = [key for key, kind in found if kinds is None or kind in kinds]
     if pattern != b"*":
         matches = matcher(pattern)
@@ -191,11 +224,11 @@ def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None
 )  # fmt: skip
 def randomkey(context: Context, arguments: list[bytes]) -> Outcome:
     """RANDOMKEY: null in an empty database."""
-    return _begin(_random_reply(context.database, context.random))
+    return _begin(context, partial(_random_reply, context.database, context.random))
 
 
-def _random_reply(database: Database, rng: Random) -> Steps[Reply]:
-    key = yield from random_key(database, rng)
+def _random_reply(database: Database, rng: Random, may_pause: bool) -> Steps[Reply]:
+    key = yield from random_key(database, rng, may_pause=may_pause)
     return None if key is None else bulk(key)
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
 from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
-from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.jobs import Steps, finish
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import has_expiring_fields, key_expiry_of, live_of
@@ -100,7 +100,7 @@ def _has_expired(state: KeyspaceState, record: bytes, now_ms: int) -> bool:
 
 
 def scan(
-    database: Database, cursor: int, count: int
+    database: Database, cursor: int, count: int, *, may_pause: bool = True
 ) -> Steps[tuple[int, list[tuple[bytes, int]]]]:
     """Returns the next cursor of SCAN, 0 at the end, and about `count` (key, type) pairs.
 
@@ -132,7 +132,7 @@ def scan(
                 if at != slot or order >= bound:
                     in_slot.append((order, key, kind))
             examined += 1
-            if examined == pause_at:
+            if examined == pause_at and may_pause:
                 start = after_prefix(storage_key)
                 break
         else:
@@ -247,7 +247,9 @@ def walk_expiring(
             yield
 
 
-def random_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
+def random_key(
+    database: Database, rng: random.Random, *, may_pause: bool = True
+) -> Steps[bytes | None]:
     """Returns a random key, or None if there is none.
 
     Keys in slots with few keys are more likely. If the first search in storage finds no key, for
@@ -267,12 +269,15 @@ def random_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
     state = database.state
     if state.is_paused or not state.may_log or state.keeps_expired:
         return _key_near(database, rng, _slot_bytes(0))
-    key = yield from _stored_key(database, rng)
-    # Between the slices, a key may have been created behind the search. Then it is cached.
-    return (yield from _cached_key(database, rng)) if key is None else key
+    key = yield from _stored_key(database, rng, may_pause)
+    if key is not None or not database.expects_keys:
+        return key
+    # Between the slices, a key may have been created behind the search. Then it is cached. A
+    # pause in this search would let that happen again.
+    return finish(_cached_key(database, rng))
 
 
-def _stored_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
+def _stored_key(database: Database, rng: random.Random, may_pause: bool) -> Steps[bytes | None]:
     """Returns one of the first keys in storage, however many tombstones precede them."""
     start = _slot_bytes(0)
     while True:
@@ -280,7 +285,7 @@ def _stored_key(database: Database, rng: random.Random) -> Steps[bytes | None]:
         for passed, (storage_key, _, kind, is_alive) in enumerate(records, 1):
             if is_alive and kind != Kind.SYSTEM:
                 return _key_near(database, rng, storage_key)
-            if passed == _SEARCHED_MAX:
+            if passed == _SEARCHED_MAX and may_pause:
                 start = after_prefix(storage_key)
                 break
         else:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
+from typing import Any
+
 import hiredis
 import pytest
 
 from meridian_resp.keyspace.scanning import EXAMINED_MAX
+from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Slices, run_to_end
 from tests.harness.command_runner import CommandRunner
 
@@ -148,6 +152,55 @@ def test_randomkey_finds_a_key_that_was_renamed_between_slices() -> None:
     work = begun(runner, b"randomkey")
     runner.run("RENAME {tag}last {tag}")
     assert run_to_end(work) == b"$5\r\n{tag}\r\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"), [(b"scan 0", [b"0", [b"{tag}"]]), (b"randomkey", b"{tag}")]
+)
+def test_a_key_of_both_databases_is_found_despite_swapdb(command: bytes, expected: object) -> None:
+    """After the swap, the record of the key precedes the place where the search has paused."""
+    before = after_deletions()
+    for line in ("RENAME {tag}last {tag}", "SELECT 1", "SET {tag} v", "SWAPDB 0 1"):
+        before.run(line)
+    runner = CommandRunner(before.store)
+    work = begun(runner, command)
+    runner.run("SWAPDB 0 1")
+    assert parsed(encode(run_to_end(work), 2)) == expected
+
+
+def test_randomkey_finds_a_key_that_is_renamed_after_each_slice() -> None:
+    """The key moves backwards in storage, and to another shard of the cache."""
+    runner, name = after_deletions(), b"{tag}last"
+    for attempt in range(8):
+        runner.run("RENAME", name, name := b"{tag}last")
+        runner.database.forget(name)
+        steps, reply = begun(runner, b"randomkey").steps, None
+        try:
+            for number in itertools.count():
+                next(steps)
+                if number >= 12:  # the first search of the cache has ended
+                    runner.run("RENAME", name, name := b"{tag}-%d-%d" % (attempt, number))
+        except StopIteration as stop:
+            reply = stop.value
+        assert reply is not None
+
+
+@pytest.mark.parametrize("command", ["SCAN 0", "RANDOMKEY"])
+def test_a_search_in_a_transaction_does_not_start_a_scan_per_slice(
+    command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each scan of storage sorts the changes of the tick."""
+    runner = CommandRunner(after_deletions().store)
+    starts, scan_keys = itertools.count(), runner.store.scan_keys
+
+    def counting(*arguments: Any) -> Any:
+        next(starts)
+        return scan_keys(*arguments)
+
+    monkeypatch.setattr(runner.store, "scan_keys", counting)
+    runner.recorder.is_in_transaction = True
+    assert b"{tag}last" in runner.run(command)
+    assert next(starts) <= 5
 
 
 def test_a_scan_of_a_full_slot_returns_each_key_once() -> None:
