@@ -7,7 +7,8 @@ The first and last keys of the tables serve as a sample of the data, weighted by
 reported in two cases:
 
 * It begins or ends with an element of a deleted collection. It is then rewritten in its level.
-* Its tombstones delete most of the sample below it. It is then merged into the next level.
+* It has tombstones, and most of the sample below it is deleted in its level or above. It is then
+  merged into the next level.
 
 The results are only hints: the merge decides which records it drops.
 """
@@ -79,8 +80,18 @@ class GarbageFinder:
                 keys += other.smallest, other.largest
         keys = [key for key in keys if table.smallest <= key <= table.largest]
         sample = keys[:: len(keys) // _SAMPLES_MAX + 1]
-        records = filter(None, map(self._tables.table(table.number).get, sample))
-        return 2 * sum(map(is_tombstone, records)) > len(sample)
+        deleting = [
+            self._tables.table(other.number)
+            for upper in range(level + 1)
+            for other in version.overlapping(upper, table.smallest, table.end)
+            if other.tombstones
+        ]
+        deleted = [
+            key
+            for key in sample
+            if any((record := one.get(key)) and is_tombstone(record) for one in deleting)
+        ]
+        return 2 * len(deleted) > len(sample)
 
     def _is_unused(self, table: TableMetadata, key: bytes) -> bool:
         """Returns whether a merge drops this key for its generation (`merge._Generations`)."""

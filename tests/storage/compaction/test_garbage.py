@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 import trio
+from attrs import evolve
 from trio.testing import MockClock
 
 from storage.blocking import run_inline
@@ -79,6 +80,16 @@ async def test_deleted_strings_free_their_space(engine: Engine, autojump_clock: 
     full = await write(engine, autojump_clock, STRINGS)
     tombstones = [(key, encode_tombstone(2)) for key, _ in STRINGS]
     assert await write(engine, autojump_clock, tombstones, batch_size=1000) < full / 4
+
+
+async def test_the_tombstones_of_several_tables_add_up(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    """Each table deletes a third of the keys, and level 0 is not due."""
+    full = await write(engine, autojump_clock, STRINGS)
+    engine._compactor.options = evolve(engine._compactor.options, level0_compaction_tables=4)
+    tombstones = [(key, encode_tombstone(2)) for key, _ in STRINGS]
+    assert await write(engine, autojump_clock, tombstones, batch_size=667) < full / 2
 
 
 @pytest.mark.parametrize("first", [HEADER, (element_prefix(KEY, 1) + DRAFT_MARKER, ELEMENT)])
