@@ -7,8 +7,8 @@ The first and last keys of the tables serve as a sample of the data, weighted by
 reported in two cases:
 
 * It begins or ends with an element of a deleted collection. It is then rewritten in its level.
-* It has tombstones, and most of the sample below it is deleted in its level or above. It is then
-  merged into the next level.
+* Its tombstones delete most of the sample below it. It is then merged into the next level. The
+  tables of level 0 count together.
 
 The results are only hints: the merge decides which records it drops.
 """
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 #: The pause before each table. Its lookups run in the serving process and may read from disk.
 _PAUSE_S: Final = 0.02
-#: Limits the lookups for the tombstones of one table.
+#: Keys in the sample of one table. Each is looked up in every table whose tombstones count.
 _SAMPLES_MAX: Final = 32
 
 
@@ -80,12 +80,9 @@ class GarbageFinder:
                 keys += other.smallest, other.largest
         keys = [key for key in keys if table.smallest <= key <= table.largest]
         sample = keys[:: len(keys) // _SAMPLES_MAX + 1]
-        deleting = [
-            self._tables.table(other.number)
-            for upper in range(level + 1)
-            for other in version.overlapping(upper, table.smallest, table.end)
-            if other.tombstones
-        ]
+        # Level 0 is merged as a whole, so the tombstones of its tables add up.
+        merged = (table,) if level else version.overlapping(0, table.smallest, table.end)
+        deleting = [self._tables.table(other.number) for other in merged if other.tombstones]
         deleted = [
             key
             for key in sample
