@@ -78,8 +78,8 @@ def scan_keys(context: Context, arguments: list[bytes]) -> Outcome:
 def _begin(context: Context, search: Callable[[bool], Steps[Reply]]) -> Outcome:
     """Runs the first slice; returns the reply if that was the only one.
 
-    The argument of `search` says whether it may pause. In a transaction or script, a pause would
-    serve no other client, and each slice would sort the changes of the tick again.
+    The argument of `search` says whether it may pause while it reads storage. In a transaction or
+    script, a pause would serve no other client, and each slice would sort the tick's changes.
     """
     steps = search(not context.server.is_in_transaction)
     try:
@@ -218,7 +218,8 @@ def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None
 
 @command(
     "RANDOMKEY", arity=1, flags=Flag.READONLY, group=Group.GENERIC, since="1.0.0",
-    summary="Returns a random key.", complexity="O(1)",
+    summary="Returns a random key.",
+    complexity="O(1) usually; O(N) where N is the number of deleted keys that it passes.",
     categories=["@keyspace"],
     tips=["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
 )  # fmt: skip

@@ -731,7 +731,7 @@ class Dispatcher:
             return session.encode(outcome)
         assert not isinstance(outcome, WaitForKeys), f"{runnable.name} lacks BLOCKING"
         if isinstance(outcome, Slices):
-            self._keyspace.apply()  # first, because an error is the reply and ends the command
+            self._keyspace.apply()  # before the slices: if it fails, the error is the reply
             self._account_at_end(session, runnable, arguments, outcome)
         else:
             self.account(session, runnable, arguments, 0.0)

@@ -184,7 +184,7 @@ class Compactor:
         while numbers := garbage.to_merge or garbage.to_rewrite:
             is_merge = numbers is garbage.to_merge
             job = free_garbage(version, self.options, live, numbers.pop(), is_merge=is_merge)
-            # A job without room may come again. On a disk that is nearly full, `reclaim` runs.
+            # A skipped table is reported again after the next flush or compaction.
             if job is not None and job.input_bytes <= room_bytes:
                 return job
         return None
