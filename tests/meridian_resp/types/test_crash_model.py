@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from meridian_resp.keyspace.values import live_bytes
 from tests.harness.collection_model import (
@@ -117,10 +118,18 @@ class History:
             self.keyspace.large.clean_up()
             self.server.reactor.end_tick()
         elif chance < 0.115:
-            trio.run(self.server.compact)
+            trio.run(self.compact, clock=MockClock(autojump_threshold=0))
             self.unsynced = outcomes(self.states, self.requests, [None] * len(self.requests))
         elif chance < 0.125:
             self.keyspace.state.garbage += self.keyspace.databases[0].drop_cache()
+
+    async def compact(self) -> None:
+        """Runs the compactions that are due, and then those that free deleted data."""
+        await self.server.compact()
+        compactor = self.server.engine._compactor
+        await compactor.garbage.check_tables()
+        while await compactor.step():
+            pass
 
 
 @pytest.mark.parametrize("is_on_disk", [False, True])
