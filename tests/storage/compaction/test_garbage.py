@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import AsyncIterator
+from random import Random
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ from attrs import evolve
 from trio.testing import MockClock
 
 from storage.blocking import run_inline
+from storage.compaction.garbage import GarbageFinder
 from storage.engine import Engine
 from storage.keys import DRAFT_MARKER, element_key, element_prefix, metadata_key
 from storage.manifest.version import Version
@@ -34,11 +36,10 @@ STRINGS = [(metadata_key(1, b"%d" % index), encode_string(1, VALUE)) for index i
 HEADER = KEY, encode_record(Record(1, type=RecordType.LIST, generation=1))
 
 
-@pytest.fixture(params=CompactionStrategy)
-async def engine(request: pytest.FixtureRequest, nursery: trio.Nursery) -> AsyncIterator[Engine]:
+def new_engine(strategy: CompactionStrategy) -> Engine:
     options = StorageOptions(
         "sim",
-        compaction=request.param,
+        compaction=strategy,
         segment_bytes_override=1 << 16,
         table_bytes_override=1 << 14,
         level1_bytes_override=1 << 16,
@@ -46,7 +47,12 @@ async def engine(request: pytest.FixtureRequest, nursery: trio.Nursery) -> Async
         workers=0,
         compaction_throughput_mb=0,
     )
-    engine = Engine(options, CrashableFileSystem(), run_blocking=run_inline)
+    return Engine(options, CrashableFileSystem(), run_blocking=run_inline)
+
+
+@pytest.fixture(params=CompactionStrategy)
+async def engine(request: pytest.FixtureRequest, nursery: trio.Nursery) -> AsyncIterator[Engine]:
+    engine = new_engine(request.param)
     await nursery.start(engine.run)
     yield engine
 
@@ -135,3 +141,25 @@ async def test_replaced_tables_are_not_searched_one_by_one(
     compactor.garbage.to_rewrite.update(range(100))
     assert not await compactor.step()
     assert not searched
+
+
+async def test_random_deletions_cause_few_extra_compactions(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Half of the keys are deleted at any time, so newer tables hide much of each older one."""
+
+    async def count_compactions() -> int:
+        rng, engine = Random(1), new_engine(CompactionStrategy.TIERED)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(engine.run)
+            await write(engine, autojump_clock, STRINGS)
+            for _ in range(60):
+                deleted = [(key, encode_tombstone(2)) for key, _ in rng.sample(STRINGS, 100)]
+                await write(engine, autojump_clock, deleted + rng.sample(STRINGS, 100), 200)
+            compactions = engine.statistics().compactions
+            nursery.cancel_scope.cancel()
+        return compactions
+
+    with_hints = await count_compactions()
+    monkeypatch.setattr(GarbageFinder, "_check", lambda *_: None)
+    assert with_hints < 1.15 * await count_compactions()
