@@ -1,7 +1,7 @@
 """The order of the keys in a shard of a memtable, built on demand.
 
-The elements of each collection are sorted separately. So a scan of keys does not sort a million
-elements that were just written, and neither does loading another collection.
+The elements of each generation of a collection are sorted separately. So a scan of keys does not
+sort a million elements that were just written, and neither does loading any other generation.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from itertools import islice
 
 from sortedcontainers import SortedList
 
-from storage.keys import PREFIX_BYTES, TERMINATOR, owner_of
+from storage.keys import PREFIX_BYTES, TERMINATOR, element_prefix_of
 
 #: Keys that `sort_step` sorts.
 STEP_KEYS = 250
@@ -55,33 +55,34 @@ class KeyOrder:
         #: Dictionaries keep insertion order, so new keys follow the first `_known`.
         self._known = 0
         self._keys = _SortedKeys()
-        #: The element keys of each collection, by the collection's metadata key.
+        #: The element keys of each generation, by their `element_prefix`.
         self._elements: dict[bytes, _SortedKeys] = {}
 
     def take_new(self) -> None:
-        """Divides the new keys among their collections, in 0.1 us each."""
+        """Divides the new keys among their generations, in 0.1 us each."""
         new = list(islice(reversed(self.records), len(self.records) - self._known))
         self._known += len(new)
-        owner, elements, keys = b"", self._keys.unsorted, self._keys.unsorted
+        prefix, elements, keys = b"", self._keys.unsorted, self._keys.unsorted
         for key in new:
-            if owner and key.startswith(owner) and key != owner:
+            if prefix and key.startswith(prefix):
                 elements.append(key)
             elif 0 < key.find(TERMINATOR, PREFIX_BYTES) < len(key) - 2:
-                owner = owner_of(key)
-                if owner not in self._elements:
-                    self._elements[owner] = _SortedKeys()
-                elements = self._elements[owner].unsorted
+                prefix = element_prefix_of(key)
+                group = prefix or key  # a malformed key is not lost either
+                if group not in self._elements:
+                    self._elements[group] = _SortedKeys()
+                elements = self._elements[group].unsorted
                 elements.append(key)
             else:
                 keys.append(key)
 
-    def sort_step(self, owner: bytes) -> bool:
-        """Sorts some elements of a collection, or some other keys if `owner` is empty.
+    def sort_step(self, prefix: bytes) -> bool:
+        """Sorts some elements of a generation, or some other keys if `prefix` is empty.
 
         Returns False, without sorting, if so few keys are unsorted that a scan can sort them.
         """
         self.take_new()
-        keys = self._elements.get(owner) if owner else self._keys
+        keys = self._elements.get(prefix) if prefix else self._keys
         return keys is not None and keys.sort_step()
 
     def scan(
@@ -96,9 +97,9 @@ class KeyOrder:
         self.take_new()
         if not (with_elements and self._elements):
             return self._keys.between(start, end)
-        owner = owner_of(start)
-        if owner and end.startswith(owner):
-            elements = self._elements.get(owner)
+        prefix = element_prefix_of(start)
+        if prefix and end.startswith(prefix):
+            elements = self._elements.get(prefix)
             return iter(()) if elements is None else elements.between(start, end)
-        parts = [keys for one, keys in self._elements.items() if (owner or start) <= one < end]
+        parts = [keys for one, keys in self._elements.items() if (prefix or start) <= one < end]
         return heapq.merge(*[keys.between(start, end) for keys in (self._keys, *parts)])

@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import struct
 from binascii import crc_hqx
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 
 from attrs import frozen
 
@@ -140,6 +142,12 @@ def owner_of(key: bytes) -> bytes:
     return key[:end] if 1 < end < len(key) else b""
 
 
+def element_prefix_of(key: bytes) -> bytes:
+    """Returns the `element_prefix` at the start of an element key; empty for any other key."""
+    end = len(owner_of(key)) + 8
+    return key[:end] if 8 < end <= len(key) else b""
+
+
 def is_metadata_key(key: bytes) -> bool:
     """Returns whether this is the key of a metadata record, not of an element or system record."""
     return key[:2] != SYSTEM_PREFIX and metadata_length(key) == len(key)
@@ -188,3 +196,22 @@ def after_prefix(prefix: bytes) -> bytes:
     if not stripped:
         return b"\xff" * 64
     return stripped[:-1] + bytes((stripped[-1] + 1,))
+
+
+class KeyRanges:
+    """A set of key ranges. Ranges that overlap or touch are merged."""
+
+    def __init__(self, ranges: Iterable[KeyRange]) -> None:
+        self._starts: list[bytes] = []
+        self._ends: list[bytes] = []
+        for part in sorted(ranges, key=lambda part: part.start):
+            if self._ends and part.start <= self._ends[-1]:
+                self._ends[-1] = max(self._ends[-1], part.end)
+            elif part.start < part.end:
+                self._starts.append(part.start)
+                self._ends.append(part.end)
+
+    def overlaps(self, start: bytes, end: bytes) -> bool:
+        """Returns whether one of the ranges overlaps `[start, end)`."""
+        index = bisect_right(self._ends, start)
+        return index < bisect_left(self._starts, end)

@@ -177,9 +177,9 @@ class Memtable:
                 ]
                 yield from scans[0] if len(scans) == 1 else merge_newest(scans)
 
-    def sort_step(self, number: int, owner: bytes = b"") -> bool:
+    def sort_step(self, number: int, prefix: bytes = b"") -> bool:
         """Prepares a later scan of a shard; see `KeyOrder.sort_step`."""
-        return any(order.sort_step(owner) for order in self._orders_of(number))
+        return any(order.sort_step(prefix) for order in self._orders_of(number))
 
     def count(self) -> int:
         """Returns the number of records in all layers."""

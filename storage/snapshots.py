@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from storage.codec import checksum
 from storage.compaction.job import CompactionJob, InputTable, JobResult
-from storage.compaction.merge import KeyRanges
 from storage.compaction.picker import clear
 from storage.entry_format import EntryKind, KeyCounts, decode_effects
 from storage.errors import CorruptionError, GroupChangedError, StorageError, WriteRefusedError
@@ -28,7 +27,7 @@ from storage.group_log import GroupLog
 from storage.group_logs import encode_values, value_name
 from storage.group_state import GroupState, Slots, decode_state, key_ranges, other_slots
 from storage.iterators import merge_chunks
-from storage.keys import PREFIX_BYTES, SLOT_COUNT, is_metadata_key
+from storage.keys import PREFIX_BYTES, SLOT_COUNT, KeyRanges, is_metadata_key
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
 from storage.manifest.version import Version
 from storage.manifest.version_set import Pin

@@ -38,7 +38,7 @@ from storage.errors import (
     WriteRefusedError,
 )
 from storage.group_logs import GroupLogs, has_entries
-from storage.keys import owner_of
+from storage.keys import element_prefix_of, owner_of
 from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Contents, Memtable
 from storage.options import FsyncPolicy, StorageOptions
 from storage.read_view import Entry, ReadView, Source, merge_newest, overlay_of, without_elements
@@ -205,12 +205,12 @@ class Store:
         """Sorts keys for 0.5 ms, for a scan from `start`; returns whether more are left.
 
         Without it, a scan blocks for 5 ms at a memtable shard of 100,000 keys. If `start` is an
-        element key, the elements of its collection are sorted, otherwise the keys for `scan_keys`.
+        element key, the elements of its generation are sorted, otherwise the keys for `scan_keys`.
         """
         first = start[0] if start else 0
         memtables = self.memtables()
-        if owner := owner_of(start):
-            return any(memtable.sort_step(first, owner) for memtable in memtables)
+        if prefix := element_prefix_of(start):
+            return any(memtable.sort_step(first, prefix) for memtable in memtables)
         return any(
             memtable.sort_step(number)
             for number in range(first, min(first + 2, SHARDS))

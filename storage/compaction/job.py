@@ -91,8 +91,7 @@ class CompactionJob:
         is_move: the inputs only change their level. No worker is needed.
         pointer: new compaction pointer of the inputs' first level; None leaves it unchanged.
         live_keyspaces: records of other keyspaces are dropped; None drops none.
-        deeper: key ranges of tables in levels below the output. Tombstones in these ranges are
-            kept.
+        deeper: tables in levels below the output. Tombstones for their keys are kept.
         lookups: all tables that may have the metadata record or draft marker for an element of the
             inputs, newest first. Empty if all of them are inputs.
         expired_max: maximum number of expired keys to report.
@@ -114,7 +113,7 @@ class CompactionJob:
     is_move: bool = False
     pointer: bytes | None = None
     live_keyspaces: LiveKeyspaces | None = None
-    deeper: tuple[KeyRange, ...] = ()
+    deeper: tuple[TableMetadata, ...] = ()
     lookups: tuple[TableMetadata, ...] = ()
     expired_max: int = 1000
     first_output_number: int = 0

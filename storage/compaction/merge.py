@@ -5,7 +5,7 @@ age, so no versions are compared. Of the remaining records, these are dropped:
 
 * records of deleted keyspaces;
 * elements of a generation that is not in use (`_Generations`);
-* tombstones, if no deeper table can contain the key.
+* tombstones, if no deeper table can contain the key (`_DeeperTables`).
 
 Expired metadata records are kept and reported. The serving process then deletes the keys through
 the log, so that key counts stay exact and all replicas agree. Expired draft markers
@@ -19,7 +19,8 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from operator import itemgetter
@@ -30,7 +31,7 @@ from storage.filenames import table_name
 from storage.files import FileSystem
 from storage.group_state import is_live
 from storage.iterators import Chunk, merge_chunks
-from storage.keys import DRAFT_MARKER, KeyRange, owner_of, slot_range
+from storage.keys import DRAFT_MARKER, owner_of, slot_range
 from storage.records import (
     HAS_EXPIRY,
     TOMBSTONE,
@@ -51,32 +52,11 @@ _BATCH_BYTES = 1 << 16
 # Flags of records that are always kept: live strings without expiry,
 # with or without a causal vector.
 _PLAIN_FLAGS = bytes((0x00, 0x80))
+# Loading a Bloom filter costs about as much as copying this many tombstones.
+_TOMBSTONES_PER_FILTER = 1000
 _ELEMENT = int(RecordType.ELEMENT)
 _flags = itemgetter(0)
 _keyspace = itemgetter(slice(2, 6))
-
-
-class KeyRanges:
-    """A set of key ranges. Ranges that overlap or touch are merged."""
-
-    def __init__(self, ranges: Iterable[KeyRange]) -> None:
-        self._starts: list[bytes] = []
-        self._ends: list[bytes] = []
-        for part in sorted(ranges, key=lambda part: part.start):
-            if self._ends and part.start <= self._ends[-1]:
-                self._ends[-1] = max(self._ends[-1], part.end)
-            elif part.start < part.end:
-                self._starts.append(part.start)
-                self._ends.append(part.end)
-
-    def covers(self, key: bytes) -> bool:
-        index = bisect_right(self._starts, key) - 1
-        return index >= 0 and key < self._ends[index]
-
-    def overlaps(self, start: bytes, end: bytes) -> bool:
-        """Returns whether one of the ranges overlaps `[start, end)`."""
-        index = bisect_right(self._ends, start)
-        return index < bisect_left(self._starts, end)
 
 
 def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobResult]:
@@ -92,7 +72,7 @@ def compact(files: FileSystem, job: CompactionJob) -> Generator[int, None, JobRe
     assert not job.is_move, "a move needs no merge"
     sources = yield from _open_inputs(files, job.inputs)
     spans: list[tuple[bytes, bytes | None]] = [(part.start, part.end) for part in job.keys]
-    records = _RecordFilter(job, _Generations(files, job))
+    records = _RecordFilter(files, job)
     outputs = _Outputs(files, job)
     digest = _Digest()
     write = digest.write if job.is_digest else outputs.write
@@ -206,14 +186,54 @@ class _Generations:
         return None
 
 
+class _DeeperTables:
+    """Finds out whether a table below the output may have a key. The keys must ascend.
+
+    A queue deletes most of its elements before they reach those tables, but within their key
+    ranges. So the Bloom filter of a table is asked once enough tombstones have been in its range.
+    """
+
+    def __init__(self, files: FileSystem, tables: Iterable[TableMetadata]) -> None:
+        self._files = files
+        self._ahead = sorted(tables, key=lambda table: table.smallest, reverse=True)
+        self._reached: list[TableMetadata] = []
+        self._last_key = b""
+        # Both by table number.
+        self._tombstones = Counter[int]()
+        self._opened: dict[int, Table] = {}
+
+    def may_contain(self, key: bytes) -> bool:
+        assert key >= self._last_key, "the tables of this key may have been passed"
+        self._last_key = key
+        while self._ahead and self._ahead[-1].smallest <= key:
+            self._reached.append(self._ahead.pop())
+        for table in self._reached[:]:
+            if table.largest < key:
+                self._reached.remove(table)
+                self._opened.pop(table.number, None)
+            elif self._may_be_in(table, key):
+                return True
+        return False
+
+    def _may_be_in(self, table: TableMetadata, key: bytes) -> bool:
+        number = table.number
+        if number in self._opened:
+            return self._opened[number].may_contain(key)
+        self._tombstones[number] += 1
+        if self._tombstones[number] == _TOMBSTONES_PER_FILTER:
+            with suppress(CorruptionError):  # a damaged table may have any key in its range
+                self._opened[number] = Table(self._files, table_name(number), table, None)
+        return True
+
+
 class _RecordFilter:
     """Selects the merged records to keep."""
 
-    def __init__(self, job: CompactionJob, generations: _Generations) -> None:
+    def __init__(self, files: FileSystem, job: CompactionJob) -> None:
         self.expired: list[ExpiredKey] = []
         self._job = job
-        self._deeper = KeyRanges(job.deeper)
-        self._generations = generations
+        self._deeper = _DeeperTables(files, job.deeper)
+        self._generations = _Generations(files, job)
 
     def apply(self, keys: list[bytes], records: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the records of a batch that are kept."""
@@ -235,7 +255,7 @@ class _RecordFilter:
     def _stays(self, key: bytes, record: bytes) -> bool:
         flags = record[0]
         if flags & TOMBSTONE:
-            return self._deeper.covers(key)
+            return self._deeper.may_contain(key)
         if flags & TYPE_MASK == _ELEMENT and not self._generations.is_used(key):
             return False
         if flags & HAS_EXPIRY:

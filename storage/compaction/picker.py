@@ -388,11 +388,11 @@ class _Planner:
 
     def _elsewhere(
         self, numbers: Collection[int], inputs: Sequence[InputTable], first_level: int
-    ) -> tuple[KeyRange, ...]:
-        """Returns the key ranges of other tables that may overlap the job, from a level on."""
+    ) -> tuple[TableMetadata, ...]:
+        """Returns the other tables that may overlap the job, from a level on."""
         start, end = _bounds([source.table for source in inputs])
         return tuple(
-            KeyRange(table.smallest, table.end)
+            table
             for level in range(first_level, len(self._version.levels))
             for table in self._version.overlapping(level, start, end)
             if table.number not in numbers

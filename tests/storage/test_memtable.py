@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from storage import key_order
 from storage import memtable as memtable_module
-from storage.keys import element_key, metadata_key
+from storage.keys import element_key, element_prefix, metadata_key
 from storage.memtable import ENTRY_BYTES, Memtable
 from storage.records import encode_string
 
@@ -54,6 +54,35 @@ def compare_with_a_dict(actions: list[tuple[str, object]]) -> None:
         assert expected == list(memtable.scan(start, end))
     assert len(model) == memtable.count()
     assert sorted(model.items()) == list(memtable.scan(b"", b"\xff"))
+
+
+#: The key of a collection, its elements in several generations, and beginnings of their keys.
+ELEMENT_KEYS = st.builds(
+    lambda generation, name, length: element_key(metadata_key(1, b"k"), generation, 1, name)[
+        :length
+    ],
+    st.sampled_from([1, 2, 256]),
+    st.binary(max_size=1),
+    st.integers(8, 30),
+)
+
+
+@given(
+    st.lists(
+        st.tuples(st.just("put"), ELEMENT_KEYS)
+        | st.tuples(st.just("scan"), st.tuples(ELEMENT_KEYS, ELEMENT_KEYS))
+    )
+)
+def test_scans_may_span_generations(actions: list[tuple[str, object]]) -> None:
+    compare_with_a_dict(actions)
+
+
+def test_a_generation_is_sorted_without_the_older_ones() -> None:
+    memtable, key = Memtable(), metadata_key(1, b"k")
+    memtable.apply([(element_key(key, 1, 1, b"%d" % number), b"r") for number in range(5000)])
+    memtable.apply([(element_key(key, 2, 1, b"new"), b"r")])
+    assert not memtable.sort_step(key[0], element_prefix(key, 2))
+    assert memtable.sort_step(key[0], element_prefix(key, 1))
 
 
 def test_many_new_keys_between_scans() -> None:

@@ -7,12 +7,14 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from storage.compaction import merge
 from storage.compaction.job import CompactionJob, InputTable
-from storage.compaction.merge import KeyRanges, compact
+from storage.compaction.merge import compact
 from storage.filenames import table_name
 from storage.keys import (
     DRAFT_MARKER,
     KeyRange,
+    KeyRanges,
     element_key,
     element_prefix,
     metadata_key,
@@ -25,10 +27,11 @@ from storage.records import (
     encode_string,
     encode_tombstone,
 )
+from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from tests.harness.tables import SMALL_BLOCKS, MemoryFiles, build_table
 
-EVERYTHING = KeyRange(b"", b"\xff" * 20)
+EVERYTHING = TableMetadata(99, 1, b"", b"\xff" * 20, 1)
 
 
 def finish(slices):
@@ -155,10 +158,35 @@ def test_elements_stay_if_their_metadata_cannot_be_read():
 
 def test_tombstones_stay_above_older_data():
     for key, record in ((KEY, encode_tombstone(9)), (element(1), encode_tombstone(9))):
-        below = KeyRange(key, key + b"\x00")
+        below = evolve(EVERYTHING, smallest=key, largest=key)
         assert {key: record} == one_source({key: record}, deeper=(below,))[0]
-        before = KeyRange(b"", key)
+        before = evolve(EVERYTHING, largest=key[:-1])
         assert one_source({key: record}, deeper=(before,))[0] == {}
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_tombstones_that_delete_nothing_go_despite_the_range_of_a_deeper_table(is_damaged):
+    files, keys = MemoryFiles(), [element(1, b"%05d" % number) for number in range(5001)]
+    below = build_table(files, 50, dict.fromkeys(keys[::100], ELEMENTS[element(1)]))
+    if is_damaged:
+        files.unlink(table_name(50))
+    job = job_of(files, [(1, dict.fromkeys(keys, encode_tombstone(9)))], deeper=(below,))
+    kept = compacted(files, job)[1].keys()
+    assert kept >= set(keys[::100])
+    assert len(kept) == len(keys) if is_damaged else len(kept) < 1200
+
+
+@given(st.sets(data_keys, min_size=1), st.lists(st.sets(data_keys, min_size=1), max_size=4))
+def test_a_tombstone_stays_if_any_deeper_table_has_its_key(deleted, keys_of_tables):
+    files = MemoryFiles()
+    deeper = [
+        build_table(files, number, dict.fromkeys(keys, encode_string(1, b"")))
+        for number, keys in enumerate(keys_of_tables, 50)
+    ]
+    job = job_of(files, [(1, dict.fromkeys(deleted, encode_tombstone(9)))], deeper=tuple(deeper))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(merge, "_TOMBSTONES_PER_FILTER", 1)
+        assert compacted(files, job)[1].keys() >= deleted & set().union(*keys_of_tables)
 
 
 def test_records_of_deleted_keyspaces_are_dropped():
@@ -259,7 +287,6 @@ def test_ended_early_leaves_nothing():
 )
 def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
     united = KeyRanges(KeyRange(low, high) for low, high in pairs)
-    assert any(low <= start < high for low, high in pairs) == united.covers(start)
     if start < end:
         expected = any(low < high and max(low, start) < min(high, end) for low, high in pairs)
         assert expected == united.overlaps(start, end)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from storage.compaction.job import CompactionJob, JobResult
 from storage.compaction.picker import pick, scores
 from storage.compaction.pressure import delay_s
-from storage.keys import KeyRange, element_key, metadata_key
+from storage.keys import element_key, metadata_key
 from storage.manifest.edit import AddedTable, VersionEdit
 from storage.manifest.log import ManifestState
 from storage.manifest.version import Version
@@ -110,7 +110,7 @@ def check_job(version, job, options):
         for level in range(job.output_level + 1, len(version.levels))
         for one in version.overlapping(level, start, end)
     ]
-    assert {KeyRange(one.smallest, one.end) for one in deeper} <= set(job.deeper)
+    assert set(deeper) <= set(job.deeper)
 
 
 flushes = st.lists(
@@ -232,7 +232,7 @@ def test_tiered_merges_runs_of_like_size():
     assert (job.output_level, len(job.inputs)) == (3, 3)
     job = pick(version_of(level0, [], [], [table(1, 0, 9, 301)]), TIERED, None)
     assert (job.output_level, len(job.inputs)) == (2, 3)
-    assert job.deeper == (KeyRange(b"0000", b"0009\x00"),)
+    assert job.deeper == (table(1, 0, 9, 301),)
     job = pick(version_of(level0, [], [table(2, 0, 9, 300)], [table(1, 0, 9, 600)]), TIERED, None)
     assert (job.output_level, len(job.inputs)) == (3, 5)
     job = pick(version_of(level0, [table(2, 0, 9, 999)], [table(1, 0, 9, 9999)]), TIERED, None)
