@@ -20,17 +20,18 @@ takes at most a fifth of the time, and up to half of it with a higher `active-ex
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Final
 
 import trio
 
 from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.database import Database
-from meridian_resp.keyspace.expiry_index import BUCKET_MS
+from meridian_resp.keyspace.expiry_index import BUCKET_MS, ExpiryIndex
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.keyspace import Keyspace
 from meridian_resp.keyspace.scanning import walk_expiring
-from meridian_resp.keyspace.values import Entry, has_expired_fields
+from meridian_resp.keyspace.values import has_expired_fields
 from meridian_resp.server.beats import next_beat
 from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.reactor import Reactor
@@ -42,7 +43,7 @@ CYCLE_S: Final = 0.002
 BUSY_S: Final = 0.010
 _KEYS_PER_STEP: Final = 50
 _FORGOTTEN_PER_STEP: Final = 2000
-#: The index is pruned if it has twice the necessary number of items, and this many more.
+#: An index is pruned if it has twice the necessary number of items, and this many more.
 _OUTDATED_ITEMS_MIN: Final = 20_000
 
 
@@ -73,8 +74,8 @@ class Expiry:
         self._sweep: Generator[None, None, None] | None = None
         keyspace.expiry_index.ask_for_sweep()
         self._pruning: Generator[None, None, None] | None = None
-        #: The smallest size of the index since it was last pruned.
-        self._pruned_size = 0
+        #: The smallest size of each index since it was last pruned.
+        self._pruned_sizes = {keyspace.state.field_index: 0, keyspace.expiry_index: 0}
         #: Set by DEBUG SET-ACTIVE-EXPIRE.
         self.is_active = True
         #: Seconds spent in cycles since the start or CONFIG RESETSTAT.
@@ -129,7 +130,7 @@ class Expiry:
             has_more = self._forget_due() | keyspace.large.clean_up()
             if keyspace.has_changes:
                 self._reactor.end_tick()
-            return has_more
+            return self._prune(deadline) or has_more
         has_fields = self._hash or keyspace.state.field_index.has_due(keyspace.state.now_ms)
         keys_deadline = (started + deadline) / 2 if has_fields else deadline
         due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
@@ -154,25 +155,35 @@ class Expiry:
         return has_more
 
     def _prune(self, deadline: float) -> bool:
-        """Removes outdated items of the index; returns whether there are more.
+        """Removes outdated items of the indexes; returns whether there are more.
 
         Must be called between ticks, because an undone tick may need an outdated item again.
         """
-        state, index = self._keyspace.state, self._keyspace.expiry_index
         if self._pruning is None:
-            self._pruned_size = min(self._pruned_size, len(index))
-            expiring = sum([database.expiring for database in state.databases])
-            if len(index) <= 2 * max(expiring, self._pruned_size) + _OUTDATED_ITEMS_MIN:
-                return False
-            self._pruning = index.prune(self._is_needed)
+            expiring = sum([database.expiring for database in self._keyspace.state.databases])
+            for index, size in self._pruned_sizes.items():
+                size = self._pruned_sizes[index] = min(size, len(index))
+                if len(index) > 2 * max(expiring, size) + _OUTDATED_ITEMS_MIN:
+                    self._pruning = self._pruning_steps(index)
+        if self._pruning is None:
+            return False
         for _ in self._pruning:
             if self._monotonic() > deadline:
                 return True
-        self._pruning, self._pruned_size = None, len(index)
+        self._pruning = None
         return False
 
-    def _is_needed(self, bucket: int, keyspace_id: int, key: bytes) -> bool:
-        """Returns whether a key may expire in a bucket. This is not a use of the key."""
+    def _pruning_steps(self, index: ExpiryIndex) -> Generator[None, None, None]:
+        state = self._keyspace.state
+        for _ in index.prune(partial(self._is_needed, index is state.field_index)):
+            if state.keeps_expired:
+                # The keys of a snapshot are in no database until it is loaded completely.
+                index.ask_for_sweep()
+            yield
+        self._pruned_sizes[index] = len(index)
+
+    def _is_needed(self, is_for_fields: bool, bucket: int, keyspace_id: int, key: bytes) -> bool:
+        """Returns whether a key or field may expire in a bucket. This is not a use of the key."""
         if bucket <= self._keyspace.state.now_ms // BUCKET_MS:
             return True  # compaction reports expired keys under the time of the report
         database = self._find(keyspace_id, key)
@@ -181,7 +192,9 @@ class Expiry:
         live = database.find_cached(key)
         if live is None:  # reading storage would be too slow to keep up with evictions
             return not self._has_all_keys()
-        return isinstance(live, Entry) and live.expire_at_ms // BUCKET_MS == bucket
+        if isinstance(live, bytes):
+            return False
+        return (live.fields_due_ms if is_for_fields else live.expire_at_ms) // BUCKET_MS == bucket
 
     def _forget_due(self) -> bool:
         """Keeps the indexes of a replica small. After a promotion, a sweep finds these keys."""

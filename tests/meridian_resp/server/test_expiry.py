@@ -319,6 +319,25 @@ async def test_outdated_items_leave_the_index(
         assert keys_left(server) == 0
 
 
+@pytest.mark.parametrize("is_replica", [False, True])
+@pytest.mark.parametrize("write", ["SET k v PX {}", "HSETEX k PX {} FIELDS 1 f v"])
+async def test_renewed_expiries_do_not_fill_the_indexes(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch, write: str, is_replica: bool
+) -> None:
+    monkeypatch.setattr("meridian_resp.server.expiry._OUTDATED_ITEMS_MIN", 50)
+    async with serving() as server:
+        client, state = LiveClient(server.io.connect()), server.node.keyspace.state
+        await trio.sleep(1)  # the first sweep
+        state.keeps_expired = (lambda: False) if is_replica else None
+        for number in range(300):
+            await client.ask(write.format(10_000 + 100 * number))
+        await trio.sleep(1)
+        assert 0 < len(state.expiry_index) + len(state.field_index) <= 52
+        state.keeps_expired = None
+        await trio.sleep(45)
+        assert keys_left(server) == 0
+
+
 @pytest.mark.parametrize("limit", [0, 20_000])
 async def test_pruning_keeps_the_items_of_keys_that_are_only_on_disk(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch, limit: int
