@@ -23,6 +23,8 @@ OwnChange: TypeAlias = Any
 Element = tuple[bytes, bytes]
 #: The payload is None if the element was removed.
 ChangedElement = tuple[bytes, bytes | None]
+#: The value and the expiry (Unix ms) of fields that were removed, by their names.
+ExpiredFields = dict[bytes, tuple[bytes, int]]
 #: Bounds of the key suffixes of all elements. They exclude kind 0, which is the marker of a draft
 #: (large_collections.py).
 ALL_ELEMENTS: Final = (b"\x01", b"\xff")
@@ -48,9 +50,10 @@ class Collection(abc.ABC):
             is, stored as a single record.
         expiring: number of elements that have an expiry. Only the fields of a hash can have one.
         is_needed_whole: set by commands that need all elements; see on_disk.py.
+        tombstones: estimated number of removed elements that a load would pass. Set by `track`.
     """
 
-    __slots__ = ("changes", "content_bytes", "count", "is_needed_whole")
+    __slots__ = ("changes", "content_bytes", "count", "is_needed_whole", "tombstones")
 
     kind: ClassVar[Kind]
     #: Estimated memory of an empty value, and of an element besides its text.
@@ -63,6 +66,7 @@ class Collection(abc.ABC):
     changes: dict[Any, Any] | None
     expiring: int = 0
     is_needed_whole: bool
+    tombstones: int
 
     def __len__(self) -> int:
         return self.count
@@ -119,16 +123,23 @@ class Collection(abc.ABC):
         """The latest expiry if all elements have one; otherwise 0."""
         return 0
 
-    def remove_expired(self, now_ms: int, count: int) -> list[bytes]:
-        """Removes up to `count` elements that have expired; returns their names."""
-        return []
+    def remove_expired(self, now_ms: int, count: int) -> ExpiredFields:
+        """Removes and returns up to `count` elements that have expired."""
+        return {}
 
-    def note_unlogged(self, names: list[bytes]) -> None:
-        """Keeps the names of removed elements that the log still has, for `take_unlogged`."""
+    def note_unlogged(self, fields: ExpiredFields) -> None:
+        """Keeps removed elements that the log still has, for `take_unlogged`."""
         raise TypeError(f"the elements of a {self.kind.name} do not expire")
 
-    def take_unlogged(self) -> list[bytes] | None:
+    def take_unlogged(self) -> ExpiredFields | None:
         return None
+
+    def restore_unlogged(self, count_max: int) -> bool:
+        """Undoes the removals of `note_unlogged`; returns False if there are too many.
+
+        The value must have no other `changes`.
+        """
+        return True
 
     # --- introspection ---
 
@@ -176,7 +187,7 @@ class Collection(abc.ABC):
 
     def track(self) -> None:
         """Starts tracking changes. Must be called after all `records` have been written."""
-        self.changes = {}
+        self.changes, self.tombstones = {}, 0
 
     @abc.abstractmethod
     def take_changes(self) -> list[ChangedElement]:

@@ -33,7 +33,7 @@ from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.on_disk import Need, OnDisk
 from meridian_resp.keyspace.pages import PagedString
 from meridian_resp.keyspace.store import Store
-from meridian_resp.keyspace.value_records import live_of, plain_header, write_entry
+from meridian_resp.keyspace.value_records import live_of, plain_header, renew_if_due, write_entry
 from meridian_resp.keyspace.values import (
     ABSENT,
     NEVER,
@@ -57,6 +57,8 @@ C = TypeVar("C", bound=Collection)
 
 SHARDS: Final = 256
 SHARD_MASK: Final = SHARDS - 1
+#: A hash with more hidden fields is read again, because restoring them has no slices.
+_RESTORED_FIELDS_MAX: Final = 10_000
 
 
 class Database:
@@ -245,7 +247,7 @@ class Database:
             self.cache_bytes += value.memory_bytes() - memory_bytes
             state.jobs.changed(self, key)
             if state.on_fields_expired is not None:
-                state.on_fields_expired(self, key, fields)
+                state.on_fields_expired(self, key, list(fields))
         is_kept = state.keeps_expired and (not is_in_command or state.keeps_expired())
         if is_kept and key not in self.changed:
             state.with_hidden_fields.add((self, key))
@@ -263,9 +265,24 @@ class Database:
 
     def _expiring_fields(self, key: bytes) -> Steps[None]:
         """Each slice looks up the key again, so anything may happen to it in between."""
+        hidden = self.state.with_hidden_fields
         with suppress(StorageError):  # the command reports the error when it runs again
             while self.expire_fields(key, is_in_command=False):
+                was_hidden = (self, key) in hidden
                 yield
+                if was_hidden and (self, key) not in hidden:
+                    return  # the work was undone; `is_starving` limits how often it begins
+
+    def reveal_fields(self, key: bytes) -> None:
+        """Makes a cached hash equal to its records again, which must all be in storage."""
+        entry = self.find_cached(key)
+        # A packed hash is cheap to read again, and its fields keep their order that way.
+        if isinstance(entry, Entry) and entry.generation and isinstance(entry.value, Collection):
+            value, memory_bytes = entry.value, entry.value.memory_bytes()
+            if value.restore_unlogged(_RESTORED_FIELDS_MAX):
+                self.cache_bytes += value.memory_bytes() - memory_bytes
+                return
+        self.forget(key)
 
     def follow_expiries(self, key: bytes, entry: Entry) -> None:
         """Updates `fields_due_ms`, the counts and the index after a change of a cached hash."""
@@ -274,7 +291,7 @@ class Database:
         if fields:
             self.state.counters.expired_fields += len(fields)
             if self.state.on_fields_expired is not None:  # a snapshot may have got them
-                self.state.on_fields_expired(self, key, fields)
+                self.state.on_fields_expired(self, key, list(fields))
         before, after = entry.fields_due_ms, entry.value.first_expiry_ms
         entry.fields_due_ms = after
         if not entry.expire_at_ms and bool(before) != bool(after):
@@ -521,6 +538,8 @@ class KeyspaceState:
         self.changes = 0
         #: Elements written since the reactor last ran the garbage collector.
         self.new_elements = 0
+        #: False once a collection has got a new generation in this tick. Many could be due.
+        self.may_renew = True
         #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
         #: input.
         self.long_bytes = 0
@@ -613,6 +632,9 @@ class KeyspaceState:
             if live.expire_at_ms:
                 self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
             before = len(batch)
+            # In a transaction, the rewrite would count towards its limit.
+            if live.generation and self.may_renew and not self.is_counting:
+                self.may_renew = not renew_if_due(batch, storage_key, live, self.version)
             write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
             self.new_elements += len(batch) - before - 1
             if live.generation:

@@ -559,6 +559,7 @@ class Keyspace:
                 self.apply()
         if self.state.changed:
             self.state.write_changes()
+        self.state.may_renew = True
 
     # --- whole databases ---
 

@@ -39,8 +39,10 @@ def read_elements(
         yield
     records = store.scan(start, end, unapplied())
     length, skipped = slice_length(summary.count, summary.content_bytes), len(prefix)
+    passed = 0
     while True:
         part = list(islice(records, length))
+        passed += len(part)
         value.load(
             [(key[skipped:], one[HEADER_BYTES:]) for key, one in part if one[0] == _ELEMENT]
         )
@@ -49,6 +51,7 @@ def read_elements(
         yield
     summary.check(value)
     value.track()
+    value.tombstones = passed - value.count
     return value
 
 

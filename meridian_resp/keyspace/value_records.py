@@ -5,6 +5,9 @@ element, and the record of its key names their generation. The generation is a v
 never used twice. Deleting or overwriting the key writes one record, and compaction drops the
 elements of all generations that no key refers to.
 
+A load passes the tombstones of removed elements, so it would get ever slower for a short queue. A
+short collection with many tombstones is therefore written again under a new generation.
+
 The expiry in the header of a record is the time when the key next needs attention. For a hash with
 expiring fields, this may be the expiry of a field, so the payload has that of the key.
 """
@@ -50,6 +53,14 @@ _EXPIRING_FIELDS: Final = b"\2"
 #: plus one byte, and each expiry of a field as `_PACKED_EXPIRY_BYTES`.
 PACKED_BYTES_MAX = 1024
 _PACKED_EXPIRY_BYTES: Final = 32
+#: Limits of a collection that gets a new generation. All clients wait while it is written.
+_RENEWED_ELEMENTS_MAX: Final = 5000
+_RENEWED_BYTES_MAX: Final = 1 << 20
+#: It must have this many tombstones, in all and per element, and at most this size for each. So
+#: rewrites add little to the writes that have caused them.
+TOMBSTONES_MIN = 5000
+TOMBSTONES_PER_ELEMENT = 20
+_BYTES_PER_TOMBSTONE = 10
 
 #: Kinds of elements.
 _NAME: Final = 1
@@ -117,18 +128,47 @@ def is_small(value: Collection, list_threshold_bytes: int) -> bool:
     return count == 1 or size <= PACKED_BYTES_MAX
 
 
+def renew_if_due(batch: Records, storage_key: bytes, entry: Entry, version: int) -> bool:
+    """Writes the elements under a new generation if that is worth it; returns whether it did.
+
+    The entry must have a generation. Call `write_entry` afterwards.
+    """
+    value = entry.value
+    if isinstance(value, Unloaded):  # it has a whole value after the last slice of a long removal
+        value = b"" if value.value is None or value.summary.removals else value.value
+    if isinstance(value, bytes) or value.tombstones < TOMBSTONES_MIN:
+        return False
+    size_bytes = value.content_bytes + value.count * len(storage_key)
+    if value.count > _RENEWED_ELEMENTS_MAX or size_bytes > _RENEWED_BYTES_MAX:
+        return False
+    cost = max(TOMBSTONES_PER_ELEMENT * value.count, size_bytes // _BYTES_PER_TOMBSTONE)
+    if value.tombstones < cost:
+        return False
+    _write_generation(batch, storage_key, entry, value, version)
+    return True
+
+
+def _write_generation(
+    batch: Records, storage_key: bytes, entry: Entry, value: Collection, version: int
+) -> None:
+    entry.generation = version
+    value.track()
+    batch += element_records(element_prefix(storage_key, version), value.records(), version)
+
+
 def _write_elements(
     batch: Records, storage_key: bytes, entry: Entry, value: Collection | Unloaded, version: int
 ) -> Summary:
-    elements: Iterable[ChangedElement]
     if isinstance(value, Unloaded):
-        summary, elements = value.summary, value.take_changes()
-    elif entry.generation:
-        summary, elements = Summary.of(value), value.take_changes()
+        summary, whole = value.summary, value.value
     else:
-        entry.generation = version
-        value.track()
-        summary, elements = Summary.of(value), value.records()
+        if not entry.generation:
+            _write_generation(batch, storage_key, entry, value, version)
+        summary, whole = Summary.of(value), value
+    elements = value.take_changes()
+    for suffix, payload in elements:
+        if payload is None and whole and summary.bounds[0] <= suffix < summary.bounds[1]:
+            whole.tombstones += 1
     batch += element_records(element_prefix(storage_key, entry.generation), elements, version)
     return summary
 

@@ -172,7 +172,7 @@ class PrimaryLink:
         if not has_changes:
             # The stream must delete expired fields, and a write must keep those that are valid
             # again because the clock was set back.
-            self._replaying.forget_hidden_fields()
+            self._replaying.reveal_hidden_fields()
         if position is None or position.has_own_writes or has_changes:
             # Sentinel compares offsets, so they must not go back after a promotion.
             self._history.clear(max(self._history.end, status.offset))
@@ -260,7 +260,7 @@ class PrimaryLink:
         keyspace = self._context.keyspace
         count = len(keyspace.state.with_hidden_fields)
         if count > (_HIDDEN_MAX if self._link else 0) and not keyspace.has_changes:
-            self._replaying.forget_hidden_fields()
+            self._replaying.reveal_hidden_fields()
 
     # --- connections ---
 

@@ -306,7 +306,7 @@ class Replaying:
         if keyspace.has_changes:  # of other tasks; they must not be undone with these
             reactor.begin_tick()
             reactor.end_tick()
-        self.forget_hidden_fields()
+        self.reveal_hidden_fields()
         reactor.begin_tick()
         self._until_s = self._monotonic() + self._context.settings.tick_time_max_us / 1e6
         now_ms, observers = state.now_ms, state.observers
@@ -330,8 +330,8 @@ class Replaying:
             raise CannotApply(f"cannot write to the log: {reactor.failure}", is_storage=True)
         return has_more
 
-    def forget_hidden_fields(self) -> None:
-        """Drops the cached hashes that lack expired fields. The tick must have no changes.
+    def reveal_hidden_fields(self) -> None:
+        """Gives the cached hashes their expired fields back. The tick must have no changes.
 
         The next command of the primary may give such a field a later expiry.
         """
@@ -342,7 +342,7 @@ class Replaying:
             live = database.find_cached(key)
             # Uncommitted values must stay cached. An index that reads the key adds it again.
             if database.log is None or not database.log.waiting:
-                database.forget(key)
+                database.reveal_fields(key)
             # After the clock was set back, the fields exist again.
             is_due = isinstance(live, Entry) and live.fields_due_ms <= state.now_ms
             if state.on_undone is not None and not is_due:

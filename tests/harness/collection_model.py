@@ -16,6 +16,7 @@ import pytest
 from meridian_resp.keyspace import large_collections, pages, sharded_dict, slices, value_records
 from meridian_resp.types.strings import parts
 from storage import memtable
+from storage.compaction import merge
 from tests.harness.histories import Error
 from tests.harness.simulated_server import request
 
@@ -43,6 +44,10 @@ State = dict[str, Any]
 
 def use_small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(value_records, "PACKED_BYTES_MAX", 16)
+    monkeypatch.setattr(value_records, "TOMBSTONES_MIN", 3)
+    monkeypatch.setattr(value_records, "TOMBSTONES_PER_ELEMENT", 1)
+    monkeypatch.setattr(value_records, "_BYTES_PER_TOMBSTONE", 1000)
+    monkeypatch.setattr(merge, "_TOMBSTONES_PER_FILTER", 1)
     monkeypatch.setattr(slices, "SLICE_ELEMENTS", 2)
     monkeypatch.setattr(slices, "_SLICES_AT_ONCE", 4)
     monkeypatch.setattr(sharded_dict, "PLAIN_KEYS_MAX", 6)

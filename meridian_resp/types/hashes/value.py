@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from meridian_resp.config.settings import Settings
-    from meridian_resp.keyspace.collection import Summary
+    from meridian_resp.keyspace.collection import ExpiredFields, Summary
     from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.keyspace.stored_elements import StoredElements
 
@@ -79,7 +79,7 @@ class Hash(Collection):
         self.count = self.content_bytes = self.expiring = 0
         #: None until a field gets an expiry.
         self._expiries: Expiries | None = None
-        self._unlogged: list[bytes] | None = None
+        self._unlogged: ExpiredFields | None = None
         self.changes = None
         # Redis never turns a hash table back into a listpack, so the encoding depends on the
         # highest field count and the longest field or value so far.
@@ -161,18 +161,28 @@ class Hash(Collection):
         is_complete = 0 < self.expiring == self.count
         return self._expiries.order[-1][0] if self._expiries and is_complete else 0
 
-    def remove_expired(self, now_ms: int, count: int) -> list[bytes]:
-        fields = [] if self._expiries is None else self._expiries.expired(now_ms, count)
-        self.apply(dict.fromkeys(fields))
+    def remove_expired(self, now_ms: int, count: int) -> ExpiredFields:
+        names = [] if self._expiries is None else self._expiries.expired(now_ms, count)
+        fields = {name: (self.fields[name], self.expiry_ms(name)) for name in names}
+        self.apply(dict.fromkeys(names))
         return fields
 
-    def note_unlogged(self, names: list[bytes]) -> None:
-        self._unlogged = self._unlogged or []
-        self._unlogged += names
+    def note_unlogged(self, fields: ExpiredFields) -> None:
+        self._unlogged = self._unlogged or {}
+        self._unlogged |= fields
 
-    def take_unlogged(self) -> list[bytes] | None:
-        names, self._unlogged = self._unlogged, None
-        return names
+    def take_unlogged(self) -> ExpiredFields | None:
+        fields, self._unlogged = self._unlogged, None
+        return fields
+
+    def restore_unlogged(self, count_max: int) -> bool:
+        if len(self._unlogged or ()) > count_max:
+            return False
+        if fields := self.take_unlogged():
+            values = {name: value for name, (value, _) in fields.items()}
+            self.apply(FieldUpdate(values, {name: at_ms for name, (_, at_ms) in fields.items()}))
+            self.take_changes()  # the records have never changed
+        return True
 
     def memory_bytes(self) -> int:
         size = self.estimate(self.count, self.content_bytes)

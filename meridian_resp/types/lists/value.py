@@ -211,7 +211,7 @@ class List(Collection):
     def track(self) -> None:
         if self.changes is None:
             self._positions = deque(initial_positions(len(self.elements)))
-        self.changes = {}
+        super().track()
 
     def take_changes(self) -> list[ChangedElement]:
         changes, self.changes = self.changes or {}, {}

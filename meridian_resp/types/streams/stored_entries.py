@@ -39,12 +39,15 @@ class StoredEntries:
     ) -> None:
         self._stored = stored
         self._count = count
-        self._lowest_id, self._highest_id = lowest_id, highest_id
+        self._highest_id = highest_id
         #: Whether `_highest_id` is known to be the id of an entry.
         self._is_highest_exact = False
         self._is_valid = is_valid
         #: The first entries.
         self._head: deque[bytes] = deque()
+        #: The lower bound of all other ids, and above those of `_head`. Reads from there on skip
+        #: the tombstones of entries that were removed from `_head`.
+        self._rest_id = lowest_id
 
     def __len__(self) -> int:
         return self._count
@@ -52,7 +55,7 @@ class StoredEntries:
     @property
     def lowest_id(self) -> int:
         """A lower bound of the ids, which needs no read; 0 if there are no entries."""
-        return 0 if not self._count else id_of(self._head[0]) if self._head else self._lowest_id
+        return 0 if not self._count else id_of(self._head[0]) if self._head else self._rest_id
 
     @property
     def first_id(self) -> int:
@@ -118,12 +121,29 @@ class StoredEntries:
         missing = min(count, self._count) - len(head)
         if missing > 0:
             wanted = min(max(missing, self._stored.read_ahead), self._count - len(head))
-            items = self._read(id_of(head[-1]) + 1 if head else 0, ID_MAX, wanted)
+            items = self._read_stored(self._rest_id, ID_MAX, wanted)
             if len(items) < wanted:
                 raise CorruptionError("", None, "entries of a stream are missing")
-            head += items
+            self._extend_head(items)
+
+    def _extend_head(self, items: list[bytes]) -> None:
+        if items:
+            self._head += items
+            self._rest_id = id_of(items[-1]) + 1
 
     def _read(self, start: int, end: int, limit: int, *, backwards: bool = False) -> list[bytes]:
+        if backwards or start > self._rest_id:
+            return self._read_stored(start, end, limit, backwards=backwards)
+        items = [item for item in self._head if start <= id_of(item) <= end][:limit]
+        if len(items) < limit:
+            rest = self._read_stored(self._rest_id, end, limit - len(items))
+            self._extend_head(rest[: max(self._stored.read_ahead - len(self._head), 0)])
+            items += rest
+        return items
+
+    def _read_stored(
+        self, start: int, end: int, limit: int, *, backwards: bool = False
+    ) -> list[bytes]:
         if not self._count:
             return []
         low, high = _ENTRY + max(start, self.lowest_id), _ENTRY + min(end, self._highest_id)
@@ -142,10 +162,8 @@ class StoredEntries:
 
     def add(self, item: bytes) -> None:
         """Adds an entry after all others."""
-        if not self._count:
-            self._lowest_id = id_of(item)
         if len(self._head) == self._count:
-            self._head.append(item)
+            self._extend_head([item])
         self._count += 1
         self._highest_id, self._is_highest_exact = id_of(item), True
 
@@ -163,9 +181,8 @@ class StoredEntries:
         """The entry must be in memory; see `read_first`."""
         item = self._head.popleft()
         self._count -= 1
-        self._lowest_id = id_of(item) + 1
         return item
 
     def shrink(self) -> None:
         while len(self._head) > self._stored.read_ahead:
-            self._head.pop()
+            self._rest_id = id_of(self._head.pop())

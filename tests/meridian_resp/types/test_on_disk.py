@@ -12,7 +12,7 @@ import trio
 from sortedcontainers import SortedList
 
 from meridian_resp.config.choices import Permission
-from meridian_resp.keyspace import slices, stored_elements
+from meridian_resp.keyspace import slices, stored_elements, value_records
 from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.stored_elements import StoredElements
 from meridian_resp.keyspace.values import Entry, live_bytes
@@ -388,8 +388,13 @@ def test_a_scan_does_not_pass_all_tombstones_at_once(server: Server) -> None:
     ],
 )
 def test_a_long_removal_needs_no_load_and_survives_a_crash(
-    server: Server, loads: list[type[Collection]], removal: str, first: str
+    server: Server,
+    loads: list[type[Collection]],
+    monkeypatch: pytest.MonkeyPatch,
+    removal: str,
+    first: str,
 ) -> None:
+    monkeypatch.setattr(value_records, "TOMBSTONES_MIN", 1000)  # a rewrite would add records
     expected = reference()
     assert replies(server, removal) == expected.replies(removal)
     server.begin(server.slow, first)
