@@ -143,6 +143,21 @@ def growth_refused(reason: str) -> str:
     )
 
 
+def no_room_for_result(size_bytes: int, spare_bytes: float) -> str:
+    """Returns the error for a command whose new collection does not fit on the disk."""
+    size_mb, spare_mb = -(-size_bytes >> 20), max(int(spare_bytes), 0) >> 20
+    return (
+        f"MISCONF A command needs another {size_mb} MB of disk space, but may use only {spare_mb} "
+        "MB because of the reserve (disk-reserve-mb). Delete keys or other files, or enlarge the "
+        "disk."
+    )
+
+
+def transaction_undone(error: str) -> str:
+    """Returns the error for all commands of a tick, given the one that has ended a transaction."""
+    return f"{error} Its script or transaction was undone, with the commands that ran meanwhile."
+
+
 def deletion_refused(reason: str) -> str:
     """Returns the error for other writes, while a compaction needs the rest of the disk."""
     return (

@@ -34,7 +34,7 @@ from attrs import frozen
 from storage.compaction.compactor import WORTH
 from storage.errors import WriteRefusedError
 from storage.filenames import FileKind, parse_name
-from storage.keys import owner_of
+from storage.keys import DRAFT_MARKER, element_prefix_of, owner_of
 from storage.options import MEGABYTE
 from storage.records import is_tombstone
 from storage.wakeup import Wakeup
@@ -80,7 +80,13 @@ class Shortage:
 
 
 class DiskSpace:
-    """Watches the free space of one engine. `shortage` is None while there is enough."""
+    """Watches the free space of one engine.
+
+    Attributes:
+        shortage: None while there is enough.
+        spare_bytes: the room beyond the reserve at the last measurement; may be negative.
+            Infinite if there is no reserve.
+    """
 
     def __init__(
         self,
@@ -92,6 +98,7 @@ class DiskSpace:
         run_blocking: BlockingRunner,
     ) -> None:
         self.shortage: Shortage | None = None
+        self.spare_bytes = math.inf
         self._store = store
         self._tables = tables
         self._compactor = compactor
@@ -117,10 +124,13 @@ class DiskSpace:
             await self._wakeup.wait()
             with suppress(OSError):  # a file was removed meanwhile, or the disk fails
                 free = await self._run_blocking(store.free_bytes)  # with NFS, this asks the server
-                plenty = 2 * (store.options.disk_reserve_mb * MEGABYTE + store.unflushed_bytes())
-                if self._is_watching or free < plenty:
+                reserve = store.options.disk_reserve_mb * MEGABYTE
+                needed = reserve + store.unflushed_bytes()
+                if self._is_watching or free < 2 * needed:
                     await self._measure()
-                elif free > plenty + _BYTES_PER_S_MAX:
+                    continue
+                self.spare_bytes = free - needed if reserve else math.inf
+                if free > 2 * needed + _BYTES_PER_S_MAX:
                     await trio.sleep(1)
 
     async def _measure(self) -> None:
@@ -134,6 +144,7 @@ class DiskSpace:
         free = store.free_bytes() - unflushed
         room = free + passing // store.options.disk_users
         self._set_shortage(room, reserve)
+        self.spare_bytes = room - reserve if reserve else math.inf
         store.is_tight = bool(reserve) and room < 2 * reserve
         self._is_watching = bool(reserve) and min(free, room) < 2 * reserve
         self._backlog.yields_to_bytes = int(reserve * _BACKLOG) if self._is_watching else None
@@ -163,10 +174,14 @@ class DiskSpace:
         self._compactor.wasted_bytes = 0 if self._is_much_deleted() else max(0, left)
 
     def _is_much_deleted(self) -> bool:
-        """Looks for an emptied database, many changed records, or a deleted large collection."""
+        """Looks for an emptied database, many changed records, or a deleted large collection.
+
+        A draft whose marker is deleted may have been abandoned, so it counts too.
+        """
         memtable, tables = self._store.memtables()[0], list(self._tables.version.tables())
         # A table that begins with an element continues the collection of the table before it.
-        owners = filter(None, [owner_of(table.smallest) for table in tables])
+        prefixes = list(filter(None, [element_prefix_of(table.smallest) for table in tables]))
+        owners = [*map(owner_of, prefixes), *[prefix + DRAFT_MARKER for prefix in prefixes]]
         return (
             not self._sealed_keyspaces.issuperset(self._compactor.live_keyspaces() or ())
             or WORTH * memtable.count() > sum(table.entries for table in tables)

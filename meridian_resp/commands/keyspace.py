@@ -316,4 +316,5 @@ def swapdb(context: Context, arguments: list[bytes]) -> Reply:
     if not (0 <= first < len(databases) and 0 <= second < len(databases)):
         raise CommandError(DB_INDEX)
     context.keyspace.numbered.swap(databases[first], databases[second])
+    context.keyspace.large.swap(databases[first], databases[second])
     return OK

@@ -11,7 +11,9 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from meridian_resp.errors import transaction_undone
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
+from meridian_resp.keyspace.large_collections import NoRoom
 from meridian_resp.keyspace.slices import is_long
 from meridian_resp.keyspace.value_records import is_small
 from meridian_resp.keyspace.values import Entry
@@ -181,3 +183,8 @@ def _result(
             if missing.job is None or missing.job.restarts <= _RESTARTS_MAX:
                 raise
             context.server.finish_now(missing.load)
+        except NoRoom as refusal:
+            # The other commands of a transaction may rely on this one, and delete its source.
+            if context.keyspace.state.is_counting:
+                context.keyspace.abandon_tick(transaction_undone(refusal.text))
+            raise

@@ -487,13 +487,13 @@ class Keyspace:
         state.written_bytes, state.rewritten_bytes, state.is_counting = 0, None, True
 
     def limit_transaction(self) -> str:
-        """Abandons the tick if the transaction has written too much; returns the error, or "".
+        """Abandons the tick if the transaction has written too much.
 
-        The writes of one transaction cannot be undone without those of the rest of its tick.
+        Returns the error of the tick if it is abandoned for any reason, otherwise "". The writes
+        of one transaction cannot be undone without those of the rest of its tick.
         """
-        if self.state.written_bytes <= self.transaction_bytes_max:
-            return ""
-        self.abandon_tick(too_much_written(self.transaction_bytes_max))
+        if self.state.written_bytes > self.transaction_bytes_max and not self._abandoned:
+            self.abandon_tick(too_much_written(self.transaction_bytes_max))
         return self._abandoned
 
     def end_transaction(self) -> None:

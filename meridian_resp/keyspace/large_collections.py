@@ -13,12 +13,14 @@ next used. A large group or consumer of a stream is removed in the same way.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Hashable
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from meridian_resp.errors import CommandError, no_room_for_result
 from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.keyspace.on_disk import Need
@@ -36,6 +38,14 @@ if TYPE_CHECKING:
 _FREED_ELEMENTS: Final = 1000
 #: If more than this many collections wait to be freed in slices, the oldest one is freed at once.
 _DISCARDED_MAX: Final = 16
+#: The approximate size of an element in a table, besides its content and the prefix of its key.
+_RECORD_BYTES: Final = 24
+#: A smaller draft may use the reserve of the disk, so that most keys can be renamed.
+_UNCHECKED_BYTES_MAX: Final = 1 << 18
+
+
+class NoRoom(CommandError):
+    """A draft does not fit on the disk."""
 
 
 class LargeCollections:
@@ -45,6 +55,7 @@ class LargeCollections:
         drafts: storage keys of markers that must be deleted, with the names of their jobs.
         shortened: keys with a removed range whose elements may still be in storage.
         discarded: values that have left the cache and are not freed yet.
+        spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.
     """
 
     def __init__(self, state: KeyspaceState) -> None:
@@ -52,13 +63,18 @@ class LargeCollections:
         self.drafts: dict[bytes, Hashable] = {}
         self.shortened: dict[Place, None] = {}
         self.discarded: deque[Collection] = deque(maxlen=_DISCARDED_MAX)
+        self.spare_disk_bytes = math.inf
 
     # --- writing ---
 
     def write_draft(
         self, job_name: Hashable, database: Database, key: bytes, value: Collection
     ) -> Steps[int]:
-        """Writes the elements that a key will have; returns their generation, 0 if it failed."""
+        """Writes the elements that a key will have; returns their generation, 0 if it failed.
+
+        Raises:
+            NoRoom: they do not fit on the disk.
+        """
         state = self._state
         if not database.may_write(key):
             return 0
@@ -69,10 +85,24 @@ class LargeCollections:
         state.written_bytes += len(value) * (len(key) + OVERHEAD_BYTES) + value.content_bytes
         size = value.content_bytes + len(value) * len(prefix)
         elements, length = value.records(), slice_length(len(value), size)
+        records = len(value) + value.expiring
+        disk_bytes = left_bytes = value.content_bytes + records * (len(prefix) + _RECORD_BYTES)
+        # What one tick writes needs its room twice, because its log segment cannot be freed before
+        # all of it is in tables. A transaction writes the whole draft in one tick.
+        tick_bytes, written = 0, list[tuple[bytes, bytes]]()
         while part := list(islice(elements, length)):
             if not database.may_write(key):
                 return 0
-            database.batch.entries += element_records(prefix, part, state.version)
+            if database.batch.entries[-1:] != written[-1:]:
+                tick_bytes = 0
+            needed_bytes = left_bytes + tick_bytes
+            if disk_bytes > _UNCHECKED_BYTES_MAX and needed_bytes > self.spare_disk_bytes:
+                raise NoRoom(no_room_for_result(needed_bytes, self.spare_disk_bytes))
+            written = element_records(prefix, part, state.version)
+            database.batch.entries += written
+            part_bytes = disk_bytes * len(part) // records
+            left_bytes, tick_bytes = left_bytes - part_bytes, tick_bytes + part_bytes
+            self.spare_disk_bytes -= part_bytes
             yield
         return generation
 
@@ -117,6 +147,11 @@ class LargeCollections:
         elif self.discarded:
             self.free_slice()
         return bool(self.shortened or self.discarded)
+
+    def swap(self, first: Database, second: Database) -> None:
+        """Must be called when two databases have exchanged their contents."""
+        other = {first: second, second: first}
+        self.shortened = {(other.get(one, one), key): None for one, key in self.shortened}
 
     def _shorten(self, database: Database, key: bytes) -> bool:
         """Deletes some elements of a removed range; returns whether there are more."""

@@ -470,6 +470,7 @@ class Node:
             self.output.total_bytes,
         )
         self.engine.space.check()
+        self.keyspace.large.spare_disk_bytes = self.engine.space.spare_bytes
         if self.engine.space.shortage != self.conditions.shortage:
             self.conditions.set_shortage(self.engine.space.shortage)
         if self.serving is not None:

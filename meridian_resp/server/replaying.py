@@ -11,6 +11,7 @@ exactly which commands the data has. Any error undoes the tick: no write to a ke
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -312,6 +313,8 @@ class Replaying:
         now_ms, observers = state.now_ms, state.observers
         state.now_ms, state.may_log, reactor.failure = _EPOCH_MS, True, ""
         state.observers = observers if is_observed else None
+        # A replica must store what its primary has, even in the reserve of its disk.
+        spare_bytes, keyspace.large.spare_disk_bytes = keyspace.large.spare_disk_bytes, math.inf
         try:
             has_more = next(steps, False) is None
         except Exception as failure:
@@ -321,7 +324,7 @@ class Replaying:
                 keyspace.abandon_tick("ERR a command of the primary could not be applied")
             raise _explained(failure) from None
         finally:
-            state.now_ms = now_ms
+            state.now_ms, keyspace.large.spare_disk_bytes = now_ms, spare_bytes
             state.observers = state.observers if is_observed else observers
             reactor.end_tick()
             if keyspace.ready:

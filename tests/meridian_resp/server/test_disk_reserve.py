@@ -90,6 +90,52 @@ async def test_deletions_without_a_tombstone_for_each_record_make_room(
         assert await fill(client, "SET new{}".format) > 0.9 * count
 
 
+async def write_hash(client: LiveClient, count: int) -> None:
+    for field in range(count):
+        assert await client.ask(f"HSET hash {field} {VALUE}") == b":1\r\n"
+        await trio.sleep(0.02)
+    await trio.sleep(5)
+
+
+@pytest.mark.parametrize("command", ["RENAME hash new", "COPY hash new", "MOVE hash 1"])
+@pytest.mark.parametrize(("count", "fits"), [(170, True), (300, False)])
+async def test_a_copy_of_a_collection_leaves_the_reserve(
+    autojump_clock: Clock, command: str, count: int, fits: bool
+) -> None:
+    async with small_server(CrashableFileSystem(CAPACITY)) as server:
+        client = LiveClient(server.io.connect())
+        await write_hash(client, count)
+        reply = await client.ask(command)
+        if fits:
+            assert reply in (OK, b":1\r\n")
+        else:
+            assert reply.startswith(b"-MISCONF A command needs another 3 MB of disk space")
+            assert await client.ask("HLEN hash", "SET a 1") == b":300\r\n" + OK
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["MULTI", "COPY hash new", "DEL hash", "EXEC"],
+        ["MULTI", "DEL other", "RENAME hash other", "EXEC"],
+        ["MULTI", "RENAME hash new", "EXEC"],
+        ["EVAL redis.pcall('copy','hash','new');redis.call('del','hash') 0"],
+    ],
+)
+@pytest.mark.parametrize("count", [170, 300])
+async def test_a_transaction_whose_copy_does_not_fit_changes_nothing(
+    autojump_clock: Clock, commands: list[str], count: int
+) -> None:
+    """The smaller hash fits once, but not in the log and in tables at the same time."""
+    async with small_server(CrashableFileSystem(CAPACITY)) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET other 1")
+        await write_hash(client, count)
+        assert b"was undone" in await client.ask(*commands)
+        replies = await client.ask("HLEN hash", "INCR other", "DBSIZE")
+        assert replies == b":%d\r\n:2\r\n:2\r\n" % count
+
+
 async def test_scripts_and_transactions_may_only_delete(autojump_clock: Clock) -> None:
     async with small_server(CrashableFileSystem(CAPACITY // 3)) as server:
         client = LiveClient(server.io.connect())

@@ -12,7 +12,9 @@ import trio
 
 from compat_tests.raw_client import parse
 from meridian_resp.config.replica_parameters import Primary
+from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.system_records import Position
+from meridian_resp.keyspace.values import live_bytes
 from meridian_resp.server.replaying import CannotApply, Replaying
 from meridian_resp.transfer.rdb import Key
 from meridian_resp.transfer.received import CommandReader, Unit
@@ -213,6 +215,57 @@ async def test_only_a_write_of_a_client_deletes_many_expired_fields(
     assert replica.ask()
     await replica.apply(f"HPERSIST h FIELDS 1000 {names}")
     assert parse(replica.ask("HLEN h")) == left
+
+
+async def test_only_the_primary_may_take_the_reserve_of_the_disk_with_a_copy() -> None:
+    replica = await with_old_data()
+    await replica.apply("HSET h" + "".join(f" {name} {'v' * 200}" for name in range(2000)))
+    replica.server.node.keyspace.large.spare_disk_bytes = 0
+    assert b"-MISCONF" in replica.ask("CONFIG SET replica-read-only no", "COPY h own")
+    await replica.apply("COPY h copy")
+    assert replica.ask("HLEN copy") == b":2000\r\n"
+
+
+async def with_expired_fields(count: int) -> Replica:
+    """Returns a replica whose hash `h` has 1000 fields. Those below `count` have expired."""
+    replica, names = await with_old_data(), " ".join(map(str, range(count)))
+    await replica.apply("HSET h" + "".join(f" {name} v{name}" for name in range(1000)))
+    await replica.apply(f"HPEXPIREAT h 5 FIELDS {count} {names}")
+    return replica
+
+
+async def test_a_read_of_expired_fields_does_not_make_the_stream_load_the_hash(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica = await with_expired_fields(3)
+    monkeypatch.delattr(slices, "read_elements")
+    assert replica.ask("HLEN h") == b":997\r\n"
+    await replica.apply("HPERSIST h FIELDS 1 0", "HDEL h 1")
+    expected = b":998\r\n*3\r\n$2\r\nv0\r\n$-1\r\n$-1\r\n"
+    assert replica.ask("HLEN h", "HMGET h 0 1 2") == expected
+    keyspace = replica.server.node.keyspace
+    cached = keyspace.databases[0].cached()
+    assert keyspace.state.cache_bytes == sum([live_bytes(*one) for one in cached])
+    monkeypatch.undo()
+    await replica.apply("HPERSIST h FIELDS 1 2")
+    restarted = Replica(replica.server.files.process_clone())
+    assert restarted.ask("HLEN h", "HGET h 2") == b":999\r\n$2\r\nv2\r\n"
+
+
+async def test_hidden_fields_come_back_after_swapdb_of_a_client() -> None:
+    replica = await with_expired_fields(3)
+    replica.ask("CONFIG SET replica-read-only no", "HLEN h", "SWAPDB 0 1")
+    await replica.apply("SELECT 1", "HPERSIST h FIELDS 1 0")
+    assert replica.ask("SELECT 1", "HLEN h") == b"+OK\r\n:998\r\n"
+
+
+async def test_a_read_of_many_expired_fields_ends_while_the_primary_writes() -> None:
+    replica = await with_expired_fields(900)
+    replica.client.send(line("HLEN h"))
+    for _ in range(30):
+        replica.server.tick()
+        await replica.apply("INCR other")
+    assert replica.client.take() == b":100\r\n"
 
 
 @pytest.mark.parametrize(

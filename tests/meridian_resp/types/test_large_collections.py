@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from meridian_resp.config.choices import Permission
-from meridian_resp.keyspace import keyspace, value_records
+from meridian_resp.keyspace import keyspace, large_collections, value_records
 from meridian_resp.session.context import Context
 from meridian_resp.types.sorted_sets import ordering
 from meridian_resp.types.sorted_sets import value as sorted_sets
@@ -585,3 +585,35 @@ def test_a_whole_value_for_a_long_key_is_refused_alone_in_a_transaction(
     replies = limited.reply("MULTI", "SET other 1", command.replace("KEY", LONG_KEY), "EXEC")
     assert str(replies).count("ERR key is too long for") == 1
     assert limited.restarted().reply(f"EXISTS other s {LONG_KEY}") == 2
+
+
+def test_a_draft_ends_when_other_writes_have_taken_its_room(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_collections, "_UNCHECKED_BYTES_MAX", 0)
+    count = server.reclaim()
+    assert not server.begin(server.slow, "RENAME h new")
+    server.keyspace.large.spare_disk_bytes = -1
+    assert "may use only 0 MB" in str(server.finish(server.slow)[0])
+    assert (server.reply("EXISTS h"), server.reply("EXISTS new")) == (1, 0)
+    assert server.reclaim() == count
+
+
+def test_a_transaction_is_undone_if_it_gets_the_refusal_of_an_earlier_job(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first COPY finds its destination when it runs again, and leaves its failed job."""
+    monkeypatch.setattr(large_collections, "_UNCHECKED_BYTES_MAX", 0)
+    transaction = "MULTI", "SELECT 0", "DEL new", "COPY h new", "DEL h", "EXEC"
+    assert not server.begin(server.slow, "COPY h new", *transaction)
+    server.client.send(line("SET new 1"))
+    server.tick()
+    server.keyspace.large.spare_disk_bytes = -1
+    assert "was undone" in str(server.finish(server.slow)[-1])
+    assert server.reply("EXISTS h new") == 2
+
+
+def test_the_removal_of_a_range_continues_after_swapdb(server: Server) -> None:
+    count = server.reclaim() - server.reply("LLEN l") + 1
+    server.reply("LTRIM l -1 -1", "SWAPDB 0 1")
+    assert server.reclaim() == count
