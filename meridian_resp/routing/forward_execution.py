@@ -27,7 +27,14 @@ from meridian_resp.commands.consistency import ALL_LEVELS, split_level
 from meridian_resp.config.users import RuleError
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
-from meridian_resp.routing.messages import ANY_TERM, ForwardedReply, Kind, Status
+from meridian_resp.routing.messages import (
+    ANY_TERM,
+    LAST_RESORT,
+    LEADER_WAIT_SHARE,
+    ForwardedReply,
+    Kind,
+    Status,
+)
 from meridian_resp.routing.replicas import ONE
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import with_last_arguments, with_less_time
@@ -67,6 +74,8 @@ FOR_INDEXES: Final = frozenset(
 )
 WAS_SPLIT: Final = "TRYAGAIN The partition is being split"
 NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing was done"
+#: Ends a forwarded read of a copy that would block this node. No client gets this text.
+NEEDS_LEADER: Final = "NOQUORUM the read is too long for a replica"
 MALFORMED: Final = "ERR The forwarded request is malformed"
 TRANSFER_ENDED: Final = (
     "TRYAGAIN No key was deleted, because the partition has changed. The target may have copies"
@@ -273,7 +282,8 @@ class ForwardExecution:
         peer, now, count = key[0], self._context.server.monotonic(), 0
         # Answer before the sender times out. After a timeout, the sender could not tell its client
         # that the request was not executed.
-        patience_s = self._context.settings.cluster_forward_timeout_ms / 1000 * 0.8
+        timeout_s = self._context.settings.cluster_forward_timeout_ms / 1000
+        patience_s = 0.8 * timeout_s
         while lane.requests and lane.running is None:
             request, arrived_at = lane.requests[0]
             if not _has_room(peer):
@@ -282,6 +292,8 @@ class ForwardExecution:
             if is_late or lane.advanced_at > until:
                 self._is_held_due = True
                 return
+            if request.kind is _COMMAND and now - arrived_at >= LEADER_WAIT_SHARE * timeout_s:
+                request.count = LAST_RESORT
             if self._start(peer, request):
                 lane.advanced_at, count = self._context.server.monotonic(), count + 1
             elif now - max(arrived_at, lane.advanced_at) < patience_s:
@@ -330,6 +342,11 @@ class ForwardExecution:
         except StorageError as failure:
             self._context.effects.clear()
             self._answer(proxy, error(f"ERR storage can't be read: {failure}"))
+        if partition is None and peer.replies[-1:] == [_needs_leader(request)]:
+            del peer.replies[-1]
+            if request.term != ANY_TERM:
+                return False  # this node is about to serve the partition
+            peer.replies.append(ForwardedReply(request.number, b"", Status.NOT_LEADER))
         return True
 
     def _must_not_wait(self, request: ForwardedRequest) -> bool:
@@ -441,6 +458,9 @@ class ForwardExecution:
                 reply = session.replies.ready.pop()
                 if isinstance(reply, LongReply):
                     reply = b"".join(reply.parts)
+                if session.partition is None and reply == error(NEEDS_LEADER):
+                    self._restart(session)  # it had to wait, for example for CLIENT PAUSE
+                    continue
                 self._answer(session, reply)
                 self._lanes[self.running[session]].advanced_at = self._context.server.monotonic()
                 self._retire(session)
@@ -510,6 +530,10 @@ class ForwardExecution:
             self._retire(proxy)
         for key in [key for key in self._held if key[0] is peer]:
             del self._held[key], self._lanes[key]
+
+
+def _needs_leader(request: ForwardedRequest) -> ForwardedReply:
+    return ForwardedReply(request.number, error(NEEDS_LEADER), _ANSWERED)
 
 
 def _report(peer: Peer, requests: Iterable[ForwardedRequest]) -> None:

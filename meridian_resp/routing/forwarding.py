@@ -9,7 +9,8 @@ A `Request` takes the place of its reply in the client's reply queue. It ends in
 **Order.** The requests of a client for one slot take effect in order. While a request is in
 flight, the next one must take the same route. Otherwise it waits, and is called
 *parked*. A node that refuses a request also refuses all later ones for the slot on that route, so
-a refused request is never overtaken.
+a refused request is never overtaken. Only reads at ONE can overtake each other: a replica refuses
+the long ones, which then wait for a leader.
 
 **Limits.** The *charge* of a request is its size plus the expected size of its reply. When the
 charges of a client's pending requests exceed `CLIENT_BYTES_MAX`, its input is not read.
@@ -26,7 +27,13 @@ from msgspec.structs import replace
 
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, error
-from meridian_resp.routing.messages import ForwardedRequest, Kind, Status
+from meridian_resp.routing.messages import (
+    LAST_RESORT,
+    LEADER_WAIT_SHARE,
+    ForwardedRequest,
+    Kind,
+    Status,
+)
 from meridian_resp.routing.replicas import ONE, note_write
 from meridian_resp.session.outcomes import NotYet, with_last_arguments, with_less_time
 from meridian_resp.session.replies import PendingReply
@@ -84,6 +91,7 @@ class Request(PendingReply):
         previous: the client's pending request for the same slot before this one.
         route: where it is in flight; None while it is parked.
         refused_on: a route that will never execute it.
+        first_refused: when it was first refused or lost.
         may_repeat: it only reads, and no later request for the slot can have taken effect.
         blocking: the command, if it may wait for keys without a time limit.
         versions: the answer to `Kind.VERSIONS`.
@@ -99,6 +107,7 @@ class Request(PendingReply):
     previous: Request | None
     route: Route | None = None
     refused_on: Route | None = None
+    first_refused: float = math.inf
     blocking: CommandSpec | None = None
     versions: list[int] | None = None
 
@@ -223,8 +232,14 @@ class Forwarding:
         message = request.message
         try:
             route = self._routes[message.slot]
-            if route is None and not request.is_write and _is_for_copies(message):
-                route = self._routing.find_copy(message.slot)
+            if not request.is_write and _is_for_copies(message):
+                route = route or self._routing.find_copy(message.slot)
+                if request.refused_on is not None and message.count != LAST_RESORT:
+                    if self._has_waited_enough(request, now):
+                        message = request.message = replace(message, count=LAST_RESORT)
+                        request.refused_on = None
+                    elif route == request.refused_on:
+                        return
             if route is None or route == request.refused_on:
                 route = None
                 self._routing.expect_leader(message.slot, now)
@@ -243,6 +258,12 @@ class Forwarding:
                 request.forbid_repeating_earlier()
             self._restart_clock(request, now)
             self._send(request, route)
+
+    def _has_waited_enough(self, read: Request, now: float) -> bool:
+        """Returns whether a refused read at ONE should no longer wait for a leader."""
+        wait_s = LEADER_WAIT_SHARE * self._settings.cluster_forward_timeout_ms / 1000
+        is_late = now - read.first_refused >= wait_s
+        return is_late or not self._routing.reaches_majority(read.message.slot)
 
     def _restart_clock(self, request: Request, now: float) -> None:
         if request.blocking is not None:
@@ -375,6 +396,7 @@ class Forwarding:
         self._retried += 1
         request.refused_on, request.route = request.route, None
         self._restart_clock(request, self._monotonic())
+        request.first_refused = min(request.first_refused, request.since)
         self._parked[request.message.number] = request
 
     def _end_parked(self, request: Request, reply: bytes) -> None:

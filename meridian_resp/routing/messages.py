@@ -12,6 +12,10 @@ from cluster.slots import SLOT_COUNT
 
 #: In place of a term: any replica may answer.
 ANY_TERM: Final = 0
+#: The `count` of a read at ONE that a replica must answer even if that takes long.
+LAST_RESORT: Final = 1
+#: Such a read waits for a leader for this part of `cluster-forward-timeout` first.
+LEADER_WAIT_SHARE: Final = 0.6
 #: The protocol version that introduced `ForwardedRequest.user`.
 USERS_PROTOCOL: Final = 4
 

@@ -30,6 +30,7 @@ from meridian_resp.keyspace.jobs import NextTick, NotInMemory
 from meridian_resp.protocol.replies import NULL_ARRAY, error
 from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
+    NEEDS_LEADER,
     NOT_READY,
     TRANSFER_ENDED,
     ProxySession,
@@ -37,7 +38,7 @@ from meridian_resp.routing.forward_execution import (
 )
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
-from meridian_resp.routing.messages import USERS_PROTOCOL, ForwardedRequest, Kind
+from meridian_resp.routing.messages import LAST_RESORT, USERS_PROTOCOL, ForwardedRequest, Kind
 from meridian_resp.routing.replicas import ONE, level_after_watch
 from meridian_resp.routing.routing import common_slot
 from meridian_resp.session.outcomes import (
@@ -392,8 +393,8 @@ class RoutedCommands:
     ) -> bytes | Later | None:
         """Answers a read from this node's replica; returns None if the leader should do it.
 
-        If the replica is not in sync, or the read would take several slices, the replica answers
-        only if the read cannot be forwarded to a leader.
+        A replica that is not in sync answers only if the read cannot be forwarded to a leader.
+        For a read of several slices, see `_must_load_here`.
         """
         group, session = self._replicas.find_copy(slot), context.session
         has_leader = self._routing.by_slot[slot] is not None and not _must_run_here(context)
@@ -410,17 +411,37 @@ class RoutedCommands:
                 except NextTick:
                     raise
                 except NotInMemory as missing:
-                    if has_leader:
+                    if not self._must_load_here(context, slot):
                         missing.load.close()
+                        _leave_to_leader(session)
                         return None
                     context.server.finish_now(missing.load)
             if isinstance(outcome, Slices):
-                return None if has_leader else session.encode(run_to_end(outcome))
+                if not self._must_load_here(context, slot):
+                    _leave_to_leader(session)
+                    return None
+                return session.encode(run_to_end(outcome))
             assert not isinstance(outcome, WaitForKeys)
             return outcome if isinstance(outcome, Later) else session.encode(outcome)
         finally:
             partitions.end_reading()
             context.database = session.database
+
+    def _must_load_here(self, context: Context, slot: int) -> bool:
+        """Returns whether a long read of a copy must run at once, although that blocks the node.
+
+        A copy has no cache, so each such read loads its collection again. That would keep the
+        replicas from electing a leader. So the read first waits for one, if an election is likely.
+        """
+        session = context.session
+        if context.server.is_in_transaction or session.is_blocked:
+            return True
+        if isinstance(session, ProxySession):
+            if session.request.count == LAST_RESORT:
+                return True
+        elif self._routing.by_slot[slot] is not None:
+            return False
+        return not self._routing.reaches_majority(slot)
 
     def confirm_read(self, session: Session, key: bytes, level: str) -> None:
         """Delays the reply until the key's replicas confirm the read. Raises CommandError."""
@@ -640,6 +661,12 @@ class RoutedCommands:
         request = self._forwarding.forward(session, slot, commands, level, is_write, kind, user)
         request.message.watched = watched
         return request
+
+
+def _leave_to_leader(session: Session) -> None:
+    """Raises CommandError if the read was forwarded to this node, so that it is routed again."""
+    if session.__class__ is ProxySession:
+        raise CommandError(NEEDS_LEADER, is_counted=True)
 
 
 def _must_run_here(context: Context) -> bool:

@@ -216,6 +216,11 @@ class Routing:
     def count_reachable(self, partition: MapPartition) -> int:
         return sum([self._connections.find(node) is not None for node in partition.voters])
 
+    def reaches_majority(self, slot: int) -> bool:
+        """Returns whether most voters of a slot can be reached. Raises CommandError."""
+        partition = self.partition_of(slot)
+        return 2 * self.count_reachable(partition) > len(partition.voters)
+
     def redirects(self, session: Session) -> bool:
         """Returns whether a client is expected to send each request to the right node."""
         return session.is_direct or self._settings.cluster_redirects

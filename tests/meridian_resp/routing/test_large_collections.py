@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Any
 
 import pytest
 import trio
 from trio.abc import Clock
 from trio.testing import MockClock
 
+from cluster.raft import Role
+from meridian_resp.keyspace import slices
+from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.jobs import Steps
 from storage.keys import SYSTEM_PREFIX, owner_of
 from tests.harness import collection_model as model
 from tests.harness.effort import effort
@@ -61,6 +67,85 @@ async def test_a_replica_answers_at_one_with_and_without_a_leader(
     servers.kill(3)
     await trio.sleep(5)
     assert await servers.ask(2, f"CONSISTENCY ONE LRANGE {NEW} 0 -1") == NAMES[20:30]
+
+
+@pytest.mark.parametrize("via", [2, 3, 4])
+@pytest.mark.parametrize("read", [f"SMEMBERS {OLD}", f"SORT_RO {OLD} ALPHA"])
+async def test_long_reads_at_one_wait_for_an_election(
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    via: int,
+    read: str,
+) -> None:
+    """A replica would load the set at once, and meanwhile miss the messages of the election."""
+    loaders, load = list[Database](), slices.read_elements
+
+    def note(store: Any, unapplied: Any, *arguments: Any) -> Steps[Collection]:
+        value = yield from load(store, unapplied, *arguments)
+        loaders.append(unapplied.__self__)
+        return value
+
+    await servers.ask(1, f"SADD {OLD} {' '.join(NAMES)}")
+    await trio.sleep(1)
+    monkeypatch.setattr(slices, "read_elements", note)
+    servers.kill(1)
+    clients = [servers.connect(via) for _ in range(60)]
+    for client in clients:
+        client.send(f"CONSISTENCY ONE {read}")
+        await trio.sleep(0.01)
+    for client in clients:
+        assert sorted((await client.replies(1))[0]) == NAMES
+    assert [database.log is not None for database in loaders] == [True]
+
+
+async def test_a_long_read_at_one_waits_until_the_new_leader_serves(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"SADD {OLD} {' '.join(NAMES)}")
+    await trio.sleep(1)
+    group = servers[2].serving.replicas.core.groups[1]
+    servers.latency = lambda: 0.01
+    servers.kill(1)
+    with trio.fail_after(5):
+        while group.role is not Role.LEADER:  # noqa: ASYNC110 # there is no event for it
+            await trio.sleep(0.001)
+    servers.held.add((3, 2))  # the leader cannot commit its first entry
+    short, long = servers.connect(2), servers.connect(2)
+    short.send(f"CONSISTENCY ONE SCARD {OLD}")
+    long.send(f"CONSISTENCY ONE SMEMBERS {OLD}", f"CONSISTENCY ONE SCARD {OLD}")
+    await trio.sleep(0.3)
+    assert (await short.take(), await long.take()) == ([100], [])
+    servers.heal()
+    members, count = await long.replies(2)
+    assert (sorted(members), count) == (NAMES, 100)
+
+
+@pytest.mark.parametrize("via", [2, 4])
+@pytest.mark.parametrize("fault", ["one link", "one link and a pause", "majority", "full disks"])
+async def test_a_long_read_at_one_is_answered_if_no_leader_comes(
+    servers: JoinedServers, autojump_clock: Clock, via: int, fault: str
+) -> None:
+    await servers.ask(1, f"SADD {OLD} {' '.join(NAMES)}")
+    await trio.sleep(1)
+    if fault == "majority":  # server 3 still seems to be reachable
+        servers.isolate(3)
+        servers.kill(1)
+    elif fault == "full disks":
+        for number in KEYS:
+            servers[number].files.capacity = 0
+        for _ in range(30):
+            for number, key in KEYS.items():
+                await servers.ask(number, f"SET {key} {'x' * 50_000}")
+        servers.kill(1)
+        await trio.sleep(30)
+    else:
+        servers.held |= {(via, 1), (1, via)}
+        await trio.sleep(10)
+    if "pause" in fault:
+        await servers.ask(2, "CLIENT PAUSE 300")
+    with trio.fail_after(2 if fault == "majority" else 7):
+        assert sorted(await servers.ask(via, f"CONSISTENCY ONE SMEMBERS {OLD}")) == NAMES
 
 
 @pytest.mark.parametrize("via", [1, 4])
