@@ -397,6 +397,9 @@ class Forwarding:
         request.refused_on, request.route = request.route, None
         self._restart_clock(request, self._monotonic())
         request.first_refused = min(request.first_refused, request.since)
+        bounced_ms = 1000 * (request.since - request.first_refused)
+        if request.blocking is None and bounced_ms > 2 * self._settings.cluster_forward_timeout_ms:
+            request.since = request.first_refused  # leaders keep changing, so it must time out
         self._parked[request.message.number] = request
 
     def _end_parked(self, request: Request, reply: bytes) -> None:

@@ -121,6 +121,26 @@ async def test_a_long_read_at_one_waits_until_the_new_leader_serves(
     assert (sorted(members), count) == (NAMES, 100)
 
 
+async def lose_leader_with_full_disks(servers: JoinedServers) -> None:
+    """Afterwards, leaders are elected again and again, but none can serve."""
+    for number in KEYS:
+        servers[number].files.capacity = 0
+    for _ in range(30):
+        for number, key in KEYS.items():
+            await servers.ask(number, f"SET {key} {'x' * 50_000}")
+    servers.kill(1)
+    await trio.sleep(30)
+
+
+@pytest.mark.parametrize("via", [2, 3])
+async def test_a_request_ends_although_its_leader_keeps_changing(
+    servers: JoinedServers, autojump_clock: Clock, via: int
+) -> None:
+    await lose_leader_with_full_disks(servers)
+    with trio.fail_after(20):
+        assert "NOQUORUM" in str(await servers.ask(via, f"SCARD {OLD}"))
+
+
 @pytest.mark.parametrize("via", [2, 4])
 @pytest.mark.parametrize("fault", ["one link", "one link and a pause", "majority", "full disks"])
 async def test_a_long_read_at_one_is_answered_if_no_leader_comes(
@@ -132,13 +152,7 @@ async def test_a_long_read_at_one_is_answered_if_no_leader_comes(
         servers.isolate(3)
         servers.kill(1)
     elif fault == "full disks":
-        for number in KEYS:
-            servers[number].files.capacity = 0
-        for _ in range(30):
-            for number, key in KEYS.items():
-                await servers.ask(number, f"SET {key} {'x' * 50_000}")
-        servers.kill(1)
-        await trio.sleep(30)
+        await lose_leader_with_full_disks(servers)
     else:
         servers.held |= {(via, 1), (1, via)}
         await trio.sleep(10)
