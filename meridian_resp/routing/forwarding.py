@@ -55,6 +55,8 @@ PEER_BYTES_MAX: Final = 16 << 20
 _REQUEST_BYTES: Final = 1024
 _ANSWERED: Final = Status.ANSWERED
 _RUNNING: Final = Status.RUNNING
+#: A long command may outlast this many leaders, for example in a rolling restart.
+_REFUSALS_MAX: Final = 5
 #: The client's node counts these errors. The leader counts all others.
 _LATE_ERRORS: Final = (b"-NOQUORUM", b"-UNKNOWN", b"-CLUSTERDOWN")
 STOPPING: Final = "CLUSTERDOWN This node is stopping; nothing was done"
@@ -91,7 +93,7 @@ class Request(PendingReply):
         previous: the client's pending request for the same slot before this one.
         route: where it is in flight; None while it is parked.
         refused_on: a route that will never execute it.
-        first_refused: when it was first refused or lost.
+        first_refused, refusals: since when and how often it was refused or lost.
         may_repeat: it only reads, and no later request for the slot can have taken effect.
         blocking: the command, if it may wait for keys without a time limit.
         versions: the answer to `Kind.VERSIONS`.
@@ -108,6 +110,7 @@ class Request(PendingReply):
     route: Route | None = None
     refused_on: Route | None = None
     first_refused: float = math.inf
+    refusals: int = 0
     blocking: CommandSpec | None = None
     versions: list[int] | None = None
 
@@ -397,8 +400,10 @@ class Forwarding:
         request.refused_on, request.route = request.route, None
         self._restart_clock(request, self._monotonic())
         request.first_refused = min(request.first_refused, request.since)
-        bounced_ms = 1000 * (request.since - request.first_refused)
-        if request.blocking is None and bounced_ms > 2 * self._settings.cluster_forward_timeout_ms:
+        request.refusals += 1
+        timeout_s = self._settings.cluster_forward_timeout_ms / 1000
+        is_old = request.since - request.first_refused > 2 * timeout_s
+        if is_old and request.refusals > _REFUSALS_MAX and request.blocking is None:
             request.since = request.first_refused  # leaders keep changing, so it must time out
         self._parked[request.message.number] = request
 

@@ -15,7 +15,7 @@ from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.jobs import Steps
-from storage.keys import SYSTEM_PREFIX, owner_of
+from storage.keys import SYSTEM_PREFIX, owner_of, slot_of
 from tests.harness import collection_model as model
 from tests.harness.effort import effort
 from tests.harness.joined_servers import KEYS, JoinedServer, JoinedServers, joined
@@ -139,6 +139,33 @@ async def test_a_request_ends_although_its_leader_keeps_changing(
     await lose_leader_with_full_disks(servers)
     with trio.fail_after(20):
         assert "NOQUORUM" in str(await servers.ask(via, f"SCARD {OLD}"))
+
+
+async def test_a_long_command_survives_two_changes_of_leader(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load, until = slices.read_elements, trio.current_time() + 17
+
+    def load_slowly(*arguments: Any) -> Steps[Collection]:
+        while trio.current_time() < until:
+            autojump_clock.jump(0.003)
+            yield
+        return (yield from load(*arguments))
+
+    await servers.ask(1, f"SADD {OLD} {' '.join(NAMES)}")
+    await trio.sleep(1)
+    servers[1].node.keyspace.state.find_database(0, OLD.encode()).drop_cache()
+    monkeypatch.setattr(slices, "read_elements", load_slowly)
+    client = servers.connect(4)
+    client.send(f"SMEMBERS {OLD}")
+    await trio.sleep(0.1)
+    servers.kill(1)
+    await trio.sleep(1)
+    await servers.start(1)
+    await trio.sleep(13)
+    (leader,) = [n for n in KEYS if servers[n].serving.replicas.by_slot[slot_of(OLD.encode())]]
+    servers.kill(leader)
+    assert sorted((await client.replies(1))[0]) == NAMES
 
 
 @pytest.mark.parametrize("via", [2, 4])
