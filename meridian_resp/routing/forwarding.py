@@ -92,7 +92,7 @@ class Request(PendingReply):
         since: when it began to wait for a leader or, after it was sent, for the reply.
         previous: the client's pending request for the same slot before this one.
         route: where it is in flight; None while it is parked.
-        refused_on: a route that will never execute it.
+        refused_on: a route that will not execute it, except with `LAST_RESORT`.
         first_refused, refusals: since when and how often it was refused or lost.
         may_repeat: it only reads, and no later request for the slot can have taken effect.
         blocking: the command, if it may wait for keys without a time limit.

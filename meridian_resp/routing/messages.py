@@ -14,7 +14,7 @@ from cluster.slots import SLOT_COUNT
 ANY_TERM: Final = 0
 #: The `count` of a read at ONE that a replica must answer even if that takes long.
 LAST_RESORT: Final = 1
-#: Such a read waits for a leader for this part of `cluster-forward-timeout` first.
+#: The part of `cluster-forward-timeout` for which a long read at ONE waits for a leader.
 LEADER_WAIT_SHARE: Final = 0.6
 #: The protocol version that introduced `ForwardedRequest.user`.
 USERS_PROTOCOL: Final = 4
@@ -47,7 +47,10 @@ class Status(enum.IntEnum):
 
     ANSWERED = 0
     NOT_LEADER = 1
-    """Nothing was done, and this node will never serve the slot in this group and term."""
+    """Nothing was done. This node will never serve the slot in this group and term.
+
+    With `ANY_TERM`, it may also mean that the read is long and lacks `LAST_RESORT`.
+    """
     LEADERSHIP_LOST = 2
     """The request was executed, but may not be committed. `reply` is the error for the client."""
     RUNNING = 3

@@ -97,3 +97,15 @@ def test_damaged_keys_are_refused(key: bytes) -> None:
 def test_after_prefix_of_ff_bytes() -> None:
     assert keys.after_prefix(b"\xff\xff") == b"\xff" * 64
     assert keys.after_prefix(b"a\xff\xff") == b"b"
+
+
+@given(
+    st.lists(st.tuples(st.binary(max_size=2), st.binary(max_size=2)), max_size=6),
+    st.binary(max_size=2),
+    st.binary(max_size=2),
+)
+def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
+    united = keys.KeyRanges(keys.KeyRange(low, high) for low, high in pairs)
+    if start < end:
+        expected = any(low < high and max(low, start) < min(high, end) for low, high in pairs)
+        assert expected == united.overlaps(start, end)

@@ -45,8 +45,8 @@ class StoredEntries:
         self._is_valid = is_valid
         #: The first entries.
         self._head: deque[bytes] = deque()
-        #: The lower bound of all other ids, and above those of `_head`. Reads from there on skip
-        #: the tombstones of entries that were removed from `_head`.
+        #: Exactly the entries with lower ids are in `_head`. Scans start here, so they skip the
+        #: tombstones of entries that were removed from `_head`.
         self._rest_id = lowest_id
 
     def __len__(self) -> int:

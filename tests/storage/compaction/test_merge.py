@@ -13,8 +13,6 @@ from storage.compaction.merge import compact
 from storage.filenames import table_name
 from storage.keys import (
     DRAFT_MARKER,
-    KeyRange,
-    KeyRanges,
     element_key,
     element_prefix,
     metadata_key,
@@ -278,18 +276,6 @@ def test_ended_early_leaves_nothing():
         next(slices)
     slices.close()
     assert [table_name(1)] == files.names()
-
-
-@given(
-    st.lists(st.tuples(st.binary(max_size=2), st.binary(max_size=2)), max_size=6),
-    st.binary(max_size=2),
-    st.binary(max_size=2),
-)
-def test_a_set_of_key_ranges_equals_the_union_of_its_ranges(pairs, start, end):
-    united = KeyRanges(KeyRange(low, high) for low, high in pairs)
-    if start < end:
-        expected = any(low < high and max(low, start) < min(high, end) for low, high in pairs)
-        assert expected == united.overlaps(start, end)
 
 
 def test_a_keyspace_that_is_live_in_only_some_slots_keeps_their_records():
