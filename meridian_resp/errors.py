@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from storage.errors import StorageError, UncertainWriteError
+from storage.errors import BatchTooLargeError, StorageError, UncertainWriteError
 
 
 class CommandError(Exception):
@@ -178,6 +178,11 @@ def append_failed(failure: StorageError) -> str:
     """Returns the error for the commands of a tick that could not be logged."""
     if isinstance(failure, TickAbandoned):
         return failure.text
+    if isinstance(failure, BatchTooLargeError):
+        return (
+            f"MISCONF The commands that ran at this moment were undone: {failure}. Delete keys or "
+            "other files, or enlarge the disk."
+        )
     if isinstance(failure, UncertainWriteError):
         return (
             f"UNKNOWN Meridian cannot write to its log: {failure}; the write may still take effect"

@@ -7,6 +7,7 @@ StorageError
 ├─ ClosedError            the engine is not open
 ├─ WriteRefusedError      writes cannot be made durable at present; reads continue
 │  ├─ DiskFullError       the operator must free disk space
+│  ├─ BatchTooLargeError  one batch does not fit on the disk; smaller ones do
 │  └─ GroupChangedError   a split or move has interrupted the work; the caller tries again
 ├─ UncertainWriteError    a failed append could not be undone, so the next start may find it
 ├─ RollForwardError       log segments cannot bring a copy of a directory to the wanted time
@@ -95,6 +96,14 @@ class WriteRefusedError(StorageError):
 
 class DiskFullError(WriteRefusedError):
     pass
+
+
+class BatchTooLargeError(WriteRefusedError):
+    def __init__(self, size_bytes: int, needed_bytes: int, free_bytes: int) -> None:
+        super().__init__(
+            f"a write of {-(-size_bytes >> 20)} MB needs {-(-needed_bytes >> 20)} MB of disk "
+            f"space for the log and the tables, but only {free_bytes >> 20} MB are free"
+        )
 
 
 class GroupChangedError(WriteRefusedError):

@@ -31,6 +31,7 @@ from attrs import Factory, define
 
 from storage.batch_format import encode_batch
 from storage.errors import (
+    BatchTooLargeError,
     ClosedError,
     DiskFullError,
     StorageError,
@@ -40,7 +41,7 @@ from storage.errors import (
 from storage.group_logs import GroupLogs, has_entries
 from storage.keys import element_prefix_of, owner_of
 from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Contents, Memtable
-from storage.options import FsyncPolicy, StorageOptions
+from storage.options import MEGABYTE, FsyncPolicy, StorageOptions
 from storage.read_view import Entry, ReadView, Source, merge_newest, overlay_of, without_elements
 from storage.records import WriteBatch
 from storage.wakeup import Wakeup
@@ -248,8 +249,8 @@ class Store:
     def commit(self, batch: WriteBatch) -> int:
         """Appends and applies a batch; returns the log offset after it (`appended_offset`).
 
-        The batch is atomic: after an error (see `append`), nothing of it is left in memory. Writes
-        must come in the order of their versions.
+        The batch is atomic: after an error (see `append` and `check_room`), nothing of it is left
+        in memory. Writes must come in the order of their versions.
         """
         if self._blocked is not None:
             raise self._refused()
@@ -260,11 +261,30 @@ class Store:
             _coalesce(entries)
         previous_id = self.log.start_id_before(self.log.appended_offset)
         payload = encode_batch(batch, self.log.start_id, previous_id)
-        if len(payload) > _COALESCE_BYTES and _coalesce(entries):
-            payload = encode_batch(batch, self.log.start_id, previous_id)
+        if len(payload) > _COALESCE_BYTES:
+            if _coalesce(entries):
+                payload = encode_batch(batch, self.log.start_id, previous_id)
+            self.check_room(len(payload))
         end = self.append(payload)
         self.apply(entries, len(payload))
         return end
+
+    def check_room(self, length: int) -> None:
+        """Raises BatchTooLargeError if a batch of this length could be logged but not flushed.
+
+        Such a batch would stop all writes, because its segment stays until it is in a table. The
+        reserve of the disk has room for batches up to a quarter of its size (disk_space.py).
+        """
+        if not 0 < self.options.disk_reserve_mb * MEGABYTE // 4 < length:
+            return
+        try:
+            free = self.files.free_bytes()
+        except OSError:
+            return  # the append reports a disk that fails
+        # The next segment begins with a copy of the entries that are still uncommitted.
+        needed = length * (3 if self.group_logs.is_used else 2) + self.unflushed_bytes()
+        if needed > free:
+            raise BatchTooLargeError(length, needed, free)
 
     def append(self, payload: bytes) -> int:
         """Appends a record to the log; returns the log offset after it.

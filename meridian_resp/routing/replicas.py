@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import trio
@@ -30,7 +31,7 @@ from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.protocol.replies import error
 from meridian_resp.session.cluster_port import is_outside
 from storage.entry_format import KeyCounts
-from storage.errors import StorageError
+from storage.errors import BatchTooLargeError, StorageError
 from storage.options import MEGABYTE
 from storage.wakeup import Wakeup
 
@@ -426,7 +427,7 @@ class Replicas:
                 if session.replies.ready:
                     core.wait(_HeldReplies(session, self._output, uses, tick), session.needs)
                 session.needs = []
-        refusal = self._keyspace.take_abandonment()
+        refusal = self._keyspace.take_abandonment() or (self._check_room(writes) if writes else "")
         if refusal:
             logger.error("The last commands were undone: %s", refusal)
             self._fail(core.give_up_tick(), refusal)
@@ -447,6 +448,17 @@ class Replicas:
             on_saved = partial(self._on_saved, core, result.save.number)
             self._port.save_groups(result.save.records, on_saved)
         return result.messages
+
+    def _check_room(self, writes: list[Write]) -> str:
+        """Returns an error if the writes do not fit on the disk. Followers do not check."""
+        size = 0
+        for write in writes:
+            size += sum(map(len, chain.from_iterable(write.effects)))
+        try:
+            self._engine.store.check_room(size)
+        except BatchTooLargeError as failure:
+            return append_failed(failure)
+        return ""
 
     def _on_saved(self, core: Replicator, number: int) -> None:
         core.saved(number)

@@ -183,6 +183,18 @@ async def test_deleted_keys_make_room_on_disks_that_the_cluster_has_filled(
         await servers.settle()
 
 
+async def test_a_leader_refuses_a_write_that_it_could_not_flush(autojump_clock: Clock) -> None:
+    async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
+        for number in (1, 2, 3):
+            servers[number].files.capacity = CAPACITY * 3 // 5
+        assert await servers.ask(1, f"SET {A} 1") == "OK"
+        reply = await servers.ask(2, f"SET {A} {'x' * 1_000_000}")
+        assert reply.startswith("MISCONF The commands that ran at this moment were undone")
+        assert await servers.ask(2, f"INCR {A}") == 2
+        assert await servers.ask(2, f"SET {A} {'x' * 400_000}") == "OK"
+        await servers.settle()
+
+
 async def test_a_node_whose_disk_is_almost_full_hands_over(autojump_clock: Clock) -> None:
     async with joined(storage=SIZES, disk_reserve_mb=1) as servers:
         await servers.ask(1, *[f"SET {{{A}}}{key} {VALUE}" for key in range(4)])

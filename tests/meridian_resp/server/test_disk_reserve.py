@@ -136,6 +136,24 @@ async def test_a_transaction_whose_copy_does_not_fit_changes_nothing(
         assert replies == b":%d\r\n:2\r\n:2\r\n" % count
 
 
+@pytest.mark.parametrize("command", ["SET new", "APPEND new", "HSET hash new", "RPUSH new"])
+@pytest.mark.parametrize(("size", "fits"), [(MEGABYTE // 2, True), (3 * MEGABYTE // 2, False)])
+async def test_one_large_write_cannot_stop_all_writes(
+    autojump_clock: Clock, command: str, size: int, fits: bool
+) -> None:
+    """The larger value fits into the log, but then there is no room to flush it."""
+    files = CrashableFileSystem(CAPACITY)
+    async with small_server(files, value_size_max_bytes=CAPACITY) as server:
+        client = LiveClient(server.io.connect())
+        await write_hash(client, 280)
+        reply = await client.ask(f"{command} {'x' * size}")
+        assert reply.startswith(b"-MISCONF The commands that ran at this moment") is not fits
+        await trio.sleep(5)
+        assert await client.ask("SAVE", "DEL hash") == OK + b":1\r\n"
+        await trio.sleep(5)
+        assert await client.ask("SET a 1") == OK
+
+
 async def test_scripts_and_transactions_may_only_delete(autojump_clock: Clock) -> None:
     async with small_server(CrashableFileSystem(CAPACITY // 3)) as server:
         client = LiveClient(server.io.connect())
