@@ -398,12 +398,13 @@ class Forwarding:
     def _park_again(self, request: Request) -> None:
         self._retried += 1
         request.refused_on, request.route = request.route, None
-        self._restart_clock(request, self._monotonic())
-        request.first_refused = min(request.first_refused, request.since)
+        now, timeout_s = self._monotonic(), self._settings.cluster_forward_timeout_ms / 1000
+        if request.blocking is not None and now - request.since > timeout_s:
+            request.first_refused, request.refusals = now, 0  # it has waited at a working leader
+        self._restart_clock(request, now)
+        request.first_refused = min(request.first_refused, now)
         request.refusals += 1
-        timeout_s = self._settings.cluster_forward_timeout_ms / 1000
-        is_old = request.since - request.first_refused > 2 * timeout_s
-        if is_old and request.refusals > _REFUSALS_MAX and request.blocking is None:
+        if now - request.first_refused > 2 * timeout_s and request.refusals > _REFUSALS_MAX:
             request.since = request.first_refused  # leaders keep changing, so it must time out
         self._parked[request.message.number] = request
 

@@ -133,12 +133,28 @@ async def lose_leader_with_full_disks(servers: JoinedServers) -> None:
 
 
 @pytest.mark.parametrize("via", [2, 3])
+@pytest.mark.parametrize("command", [f"SCARD {OLD}", f"XREAD BLOCK 1000 STREAMS {OLD} $"])
 async def test_a_request_ends_although_its_leader_keeps_changing(
-    servers: JoinedServers, autojump_clock: Clock, via: int
+    servers: JoinedServers, autojump_clock: Clock, via: int, command: str
 ) -> None:
     await lose_leader_with_full_disks(servers)
     with trio.fail_after(20):
-        assert "NOQUORUM" in str(await servers.ask(via, f"SCARD {OLD}"))
+        assert "NOQUORUM" in str(await servers.ask(via, command))
+
+
+async def test_a_blocked_command_outlasts_any_number_of_leaders(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    client.send(f"XREAD BLOCK 0 STREAMS {OLD} 0")
+    for _ in range(4):  # the first leader returns each time
+        await trio.sleep(20)
+        servers.kill(1)
+        await trio.sleep(10)
+        await servers.start(1)
+    await trio.sleep(20)
+    await servers.ask(1, f"XADD {OLD} 1-1 a b")
+    assert await client.replies(1) == [[[OLD, [["1-1", ["a", "b"]]]]]]
 
 
 async def test_a_long_command_survives_two_changes_of_leader(
