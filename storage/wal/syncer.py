@@ -16,6 +16,7 @@ again to a new segment (see `write_ahead_log`). This is retried every second. Re
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -157,6 +158,9 @@ class Syncer:
                 writer = await self._run_blocking(rewrite.run)
             except OSError as error:
                 rewrite.file.close()
+                # Each attempt takes a new segment, and no flush would remove this one.
+                with suppress(OSError):
+                    await self._run_blocking(self._store.files.unlink, rewrite.file.name)
                 self._store.note_sync_error(error)
                 return False
             self._store.install_rewrite(rewrite, writer)

@@ -65,6 +65,23 @@ async def test_an_idle_store_drops_its_copies_of_durable_records(
         nursery.cancel_scope.cancel()
 
 
+async def test_failed_rewrites_do_not_fill_the_disk() -> None:
+    files = CrashableFileSystem()
+    store, keeper, syncer = await make(files)
+    put(store, 1)
+    await keeper.step()
+    count = len(files.names())
+    for _ in range(5):
+        files.on_call = FailWhile(errno.EIO, lambda operation, name: operation == "sync")
+        with pytest.raises(WriteRefusedError):
+            await syncer.sync_now()
+        files.on_call = None
+        await keeper.step()
+    assert len(files.names()) == count
+    await syncer.sync_now()
+    assert recover_log(files, LogState()).batches == 1
+
+
 async def test_failed_sync_stops_writes_until_written_again() -> None:
     files = CrashableFileSystem()
     store, keeper, syncer = await make(files)
