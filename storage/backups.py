@@ -53,7 +53,7 @@ _GENERATION_BYTES: Final = 8
 @frozen
 class LogPosition:
     """Where pinned tables are in the log. They have all writes before `base_offset`, and none
-    after `end_offset`.
+    after `end_offset`. The two differ only in backups of earlier builds.
 
     Attributes:
         segment: no segment with a lower number has later writes.
@@ -174,15 +174,18 @@ class BackupSource:
                     offset = start.base_offset
         finally:
             self.pinning -= 1
+        if pin is not None and offset < log.rewritten_offset:
+            # After a failed sync, the tables and the system records may end at different batches.
+            await self._installer.unpin(pin)
+            pin = None
         if pin is None:
             recent = self._store.copy_memtables()
             pin, offset = self._tables.pin(), log.appended_offset
             start = self._store.log_state(self._store.seals)
         try:
-            end = max(offset, log.rewritten_offset)
-            position, start_id = None, log.start_id_before(end)
-            if start_id or not end:
-                position = LogPosition(start.first_number, offset, end, start_id)
+            position, start_id = None, log.start_id_before(offset)
+            if start_id or not offset:
+                position = LogPosition(start.first_number, offset, offset, start_id)
             system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]
             runs, slots = self._runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
             yield PinnedTables(runs, recent, slots, None, system_records, offset, position)

@@ -371,7 +371,9 @@ class _Manifests:
     def check(self, end_offset: int, *, is_complete: bool) -> None:
         """Raises RollForwardError if a manifest contradicts the batches up to this offset."""
         for directory in self._unseen.values():
-            if self._logs[directory].base_offset < end_offset:
+            log = self._logs[directory]
+            # After a failed sync, the manifest can have system records from beyond its tables.
+            if log.base_offset < end_offset and log.durable_offset <= end_offset:
                 raise _conflict(directory, "the log before it")
         for directory, log in self._logs.items():
             if is_complete and log.durable_offset > end_offset:

@@ -499,13 +499,24 @@ def test_backup_knows_of_writes_that_a_failed_sync_has_moved(tmp_path: Path) -> 
     trio.run(server.engine.sync)
     server.write(3)
     backup, backed_up_ms = server.back_up(flush_and_rewrite), server.now_ms
-    assert backup.position.base_offset < backup.position.end_offset
+    assert server.states[backed_up_ms].items() <= dict(backup.records).items()
     server.work()
     assert server.engine.store.seal_nowait()
     server.write(2)
     with pytest.raises(RollForwardError, match="no write that was made after"):
         server.restore(backup, backed_up_ms)
     assert contents(server.restore(backup)[0]) == server.states[server.now_ms]
+
+
+def test_system_records_that_a_failed_sync_has_moved_are_no_conflict(tmp_path: Path) -> None:
+    """The manifest gets them with the flush of the segment that they were first written to."""
+    server = Server(tmp_path)
+    server.write(9)
+    trio.run(server.engine.sync)
+    server.write(3)
+    server.fail_one_sync()
+    server.work()
+    assert contents(server.restore(None, 1011)[0]) == server.states[1010]
 
 
 @pytest.mark.parametrize("is_backup", [False, True])
