@@ -340,6 +340,7 @@ class OsFileSystem:
             DirectoryLockedError: contains the process id of the owner if it is known.
             OSError: the file cannot be opened, or its file system has no locks.
         """
+        _catch_bus_errors()  # at the first map, there may be no descriptor left for the import
         with ExitStack() as on_failure:
             file = os.open(self._path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _MODE)
             on_failure.callback(os.close, file)

@@ -60,6 +60,20 @@ def test_unreadable_pages_read_as_zeros(tmp_path: object, arguments: tuple[str, 
     assert finished.stdout == b"alive\n", finished
 
 
+def test_the_handler_does_not_need_a_descriptor_at_the_first_map(tmp_path: object) -> None:
+    exhaust = """
+import contextlib, resource
+lock, limits = files.lock("LOCK"), resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+with contextlib.suppress(OSError):
+    files.map(name)
+resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+"""
+    program = PROGRAM.replace("data = files.map", exhaust + "data = files.map")
+    command = [sys.executable, "-c", program, str(tmp_path), "table_0000000001.sst"]
+    assert subprocess.run(command, capture_output=True, check=False).stdout == b"alive\n"
+
+
 def test_other_files_end_the_process(tmp_path: object) -> None:
     assert run(str(tmp_path), "MANIFEST_0000000001").returncode == -7
 
