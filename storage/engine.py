@@ -198,6 +198,7 @@ class Engine:
                 nursery.start_soon(self._compactor.run)
                 nursery.start_soon(self._compactor.garbage.run)
                 nursery.start_soon(self.space.run)
+                nursery.start_soon(self.snapshots.watch_unopened)
                 task_status.started()
         finally:
             with trio.CancelScope(shield=True):

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
 _TAIL_BYTES_MAX: Final = 4 << 20
 #: Limits the sorting in `_is_in_memory`, which might never end while other partitions add keys.
 _SORT_STEPS_MAX: Final = 100
+_REOPEN_INTERVAL_S: Final = 30.0
 
 
 @frozen
@@ -95,7 +96,7 @@ class Snapshots:
 
     Attributes:
         waiters: number of installations and digests that wait for the compactor or use it.
-        recovered: number of damaged tables that `find_lost_slots` could read completely.
+        recovered: number of damaged tables that could later be read completely.
     """
 
     def __init__(
@@ -229,6 +230,21 @@ class Snapshots:
         self._lost = {number: slots for number, slots in self._lost.items() if number in numbers}
         tables = [self._tables.table(number).metadata for number in numbers]
         return other_slots([other_slots([await self._examine(table) for table in tables])])
+
+    async def watch_unopened(self) -> None:
+        """Examines the tables that a compaction could not open, again and again until cancelled.
+
+        Such an error often passes. A cluster node uses `find_lost_slots` instead.
+        """
+        tables = self._tables
+        while not self._store.group_logs.is_used:
+            await trio.sleep(_REOPEN_INTERVAL_S)
+            for number in tables.damaged_numbers():
+                error = tables.damage.tables.get(table_name(number))
+                if error and error.offset is None and number in tables.damaged_numbers():
+                    self._lost.pop(number, None)
+                    with suppress(StorageError, OSError):
+                        await self._examine(tables.table(number).metadata)
 
     async def _examine(self, table: TableMetadata) -> Slots:
         if table.number not in self._tables.damaged_numbers():

@@ -279,6 +279,26 @@ async def test_flush_survives_a_damaged_segment(
         assert engine.statistics().flushes == 1
 
 
+async def test_a_table_that_could_not_be_opened_for_a_while_is_compacted_later(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        put(engine, 0)
+        await engine.flush()
+        (table,) = [name for name in files.names() if name.endswith(".sst")]
+        files.on_call = FailWhile(errno.EIO, lambda call, name: (call, name) == ("map", table))
+        for version in range(2, 6):
+            put(engine, 0, version)
+            await engine.flush()
+        await trio.sleep(100)
+        assert list(engine.statistics().damaged_tables) == [table]
+        files.on_call = None
+        await trio.sleep(100)
+        assert not engine.statistics().damaged_tables
+        assert list(versions(engine).values()) == [5]
+
+
 async def test_back_pressure_grows_with_waiting_flushes(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
