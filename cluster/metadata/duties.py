@@ -18,7 +18,7 @@ from cluster.metadata.commands import AddMember, MapCommand, UpdateMember
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.values import ClusterMap, MapMember
 from cluster.metadata.voters import Condition, VoterStep, VoterView, next_voter_step
-from cluster.raft import RaftStatus
+from cluster.raft import RaftStatus, TransferLeadership
 
 _IDLE_INTERVAL_S = 30.0
 
@@ -37,6 +37,7 @@ class Duties:
         self._node = node
         self._options = options
         self._absent_since: dict[NodeId, float] = {}
+        self._handovers = 0
 
     def run_soon(self, now: float) -> None:
         self.due_at = min(self.due_at, now + self._options.duties_interval_s)
@@ -79,6 +80,17 @@ class Duties:
         )
         self.due_at = now + (_IDLE_INTERVAL_S if is_idle else self._options.duties_interval_s)
         return Actions(commands[: self._options.admissions_max], step)
+
+    def hand_over(
+        self, members: Mapping[NodeId, MemberView], status: RaftStatus, now: float
+    ) -> VoterStep | None:
+        """Replaces `run` while the journal fails. This node then gets no newer map to act on."""
+        self.postpone(now)
+        alive = {node for node, view in members.items() if view.status is MemberStatus.ALIVE}
+        voters = (alive - {self._node}) & status.configuration.voters
+        ready = [p.node for p in status.progress if p.node in voters and p.match >= status.commit]
+        self._handovers += 1  # the voters take turns, because another journal may fail too
+        return TransferLeadership(ready[self._handovers % len(ready)]) if ready else None
 
     def _admitted(
         self, current: ClusterMap, members: Mapping[NodeId, MemberView], now: float

@@ -322,6 +322,8 @@ class MetadataLog:
                 self._drop_group()
             elif not self._track_leadership(group, now) and not outcomes:
                 break
+        if self._duties is not None and self._outbox.saves.is_failing:
+            self._duties.run_soon(now)
         if self._results:
             self._deliver_results(now)
         answers, self._answers = self._answers, []
@@ -487,6 +489,10 @@ class MetadataLog:
     def _run_duties(self, duties: Duties, now: float) -> None:
         group, current = self.group, self.map
         assert group is not None
+        if self._outbox.saves.is_failing:
+            if transfer := duties.hand_over(self._members, group.raft.status(), now):
+                group.raft.handle(transfer, now)
+            return
         is_busy = not self._appended.keys().isdisjoint(self._duty_ids)
         if current is None or is_busy or self._is_overtaken(group):
             duties.postpone(now)

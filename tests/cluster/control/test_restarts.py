@@ -579,6 +579,27 @@ def test_several_copies_are_accepted_only_for_nodes_that_are_down() -> None:
     assert "is alive" in world.refused(world.machines[0], AcceptOldCopies(nodes))
 
 
+def test_a_leader_that_cannot_write_its_journal_hands_over() -> None:
+    """It keeps its old map, so it would not record the second start."""
+    world = formed()
+    victim, other, leader = sorted(world.machines, key=lambda it: it.state.log.is_leader)
+    leader.process.is_saving = leader.state.outbox.saves.is_failing = True  # no write ends
+    world.run_until(lambda: not leader.state.log.is_leader, within_s=3.0)
+    for _ in range(2):
+        restart(world, victim)
+        world.run_until(lambda: map_of(other).members[victim.node].start == victim.process.start)
+
+
+@pytest.mark.parametrize("second", range(4))
+def test_a_leader_hands_over_although_a_second_journal_fails(second: int) -> None:
+    world = formed(5)
+    world.run(30.0)
+    *others, leader = sorted(world.machines, key=lambda it: it.state.log.is_leader)
+    for machine in (leader, others.pop(second)):
+        machine.process.is_saving = machine.state.outbox.saves.is_failing = True
+    world.run_until(lambda: any(it.state.log.is_leader for it in others), within_s=10.0)
+
+
 def test_a_compaction_keeps_the_start_that_the_map_records() -> None:
     world = formed()
     machine = follower_of(world)
