@@ -189,6 +189,13 @@ class Compactor:
                 return job
         return None
 
+    def open_error(self, name: str) -> OSError | None:
+        """Returns the error that keeps a table from being opened, unless its file is missing."""
+        damage = self._tables.damage.tables.get(name)
+        cause = None if damage is None else damage.__cause__
+        is_missing = isinstance(cause, FileNotFoundError)
+        return cause if isinstance(cause, OSError) and not is_missing else None
+
     async def survey(self, number: int) -> tuple[Loss, Counter[int]] | None:
         """Returns the unreadable part of a table, and the doubtful records per keyspace id.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -13,6 +14,7 @@ from meridian_resp.keyspace.system_records import announce_loss, has_only_partit
 from storage import StorageError, StorageOptions
 from storage.engine import Engine
 from storage.filenames import CURRENT, FileKind, parse_name, table_name
+from storage.os_files import OsFileSystem
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from tools.ctl.commands import add_command, add_group
@@ -22,6 +24,8 @@ from tools.ctl.output import Failure, Line
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
+
+_DAMAGED_DIRECTORY = "damaged"
 
 DELETE_OLDER = "delete-older"
 KEEP_OLDER = "keep-older"
@@ -112,6 +116,11 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
     name = table_name(number)
     engine = Engine(StorageOptions(directory, workers=0))
     async with engine.maintenance() as tables:
+        if error := tables.open_error(name):
+            raise Failure(
+                f"{name} cannot be opened ({error.strerror}), but may be intact. No record was "
+                "changed. Repeat the command. To give up the whole table, move the file away first"
+            )
         found = await tables.survey(number)
         if found is None:
             raise Failure(f"{name} is not part of the data in {directory}")
@@ -129,6 +138,8 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"{text}. No record was changed. Restore the file, or repeat the command with "
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
+        kept = _keep(directory, name)
+        text += f". The damaged file is kept as {kept}; remove it later" if kept else ""
         found_line = Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful})
         announce_loss(engine.store, older if keep_doubtful else {})
         await engine.sync()
@@ -142,6 +153,22 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"{text}. The loss was accepted, but the keys cannot be counted: {error}"
             ) from error
         return [found_line, Line(f"the loss was accepted; {keys} keys are left", {"keys": keys})]
+
+
+def _keep(directory: str, name: str) -> str:
+    """Links a table into a subdirectory, because its errors may pass. Returns the new path.
+
+    The path is empty if the table is missing or cannot be linked. The repair goes on without it.
+    """
+    files = OsFileSystem(directory)
+    with suppress(OSError):
+        if files.exists(name):
+            kept = files.subdirectory(_DAMAGED_DIRECTORY)
+            if not kept.exists(name):  # an interrupted repair has linked it
+                files.link(name, kept)
+            kept.sync_dir()
+            return os.path.join(kept.directory, name)
+    return ""
 
 
 def _slot(key: bytes) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from storage import StorageOptions, WriteBatch
 from storage.engine import Engine
 from storage.errors import CorruptionError
 from storage.keys import metadata_key
+from storage.os_files import OsFileSystem
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from tests.tools.ctl.directories import FIRST_SEGMENT, TABLE, damage, make_directory
 from tools.ctl.__main__ import main
@@ -132,6 +134,38 @@ def test_older_records_are_counted_if_no_server_has_found_the_damage(
     damage(newest, 10)
     assert main(["sstable", "repair", str(newest)]) == 1
     assert "some of 5 older ones" in capsys.readouterr().err
+
+
+def test_a_table_is_not_given_up_because_of_an_error_that_may_pass(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trio.run(fill, tmp_path)
+    before = trio.run(values, tmp_path)
+    newest, real_map = max(tmp_path.glob("*.sst")), OsFileSystem.map
+
+    def fail(files: OsFileSystem, name: str) -> object:
+        if name == newest.name:
+            raise OSError(errno.ESTALE, "Stale file handle")
+        return real_map(files, name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(OsFileSystem, "map", fail)
+        assert main(["sstable", "repair", "--accept-loss", "delete-older", str(newest)]) == 1
+    assert "(Stale file handle), but may be intact" in capsys.readouterr().err
+    assert trio.run(values, tmp_path) == before
+
+
+def test_a_repair_keeps_the_damaged_file(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    trio.run(fill, tmp_path)
+    newest = max(tmp_path.glob("*.sst"))
+    damage(newest, 10)
+    content, kept = newest.read_bytes(), tmp_path / "damaged" / newest.name
+    assert main(["sstable", "repair", "--accept-loss", "keep-older", str(newest)]) == 0
+    assert f"kept as {kept}" in capsys.readouterr().out
+    assert not newest.exists() and kept.read_bytes() == content
+    assert main(["verify", str(tmp_path)]) == 0
 
 
 def test_sound_tables_need_no_repair(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
