@@ -13,7 +13,7 @@ import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
 import attrs
@@ -313,7 +313,8 @@ class PrimaryLink:
                 self._wake_waiting()
             link.source = link.backlog = None
             self._set_state(link, LinkState.CONNECT)
-            with trio.CancelScope(shield=True):
+            # Closing a temporary file can report an earlier write, whose data is not needed now.
+            with trio.CancelScope(shield=True), suppress(OSError):
                 await run_in_thread(resources.close)  # deleting large files is slow
         return failure or LinkError("interrupted")
 

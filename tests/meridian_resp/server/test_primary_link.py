@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import inspect
 import math
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +20,7 @@ from tests.meridian_resp.server.test_backlog import information, returning
 from tests.meridian_resp.server.test_redis_replicas import attach, connect
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
     from pathlib import Path
 
     from trio.testing import MockClock
@@ -103,6 +103,23 @@ async def test_with_appendfsync_always_a_write_is_acknowledged_after_the_fsync(
     await primary.send(line("INCR n"))
     server.files.on_call = None
     assert primary.applied == 100 < primary.received
+
+
+async def test_a_temporary_file_that_cannot_be_closed_does_not_end_the_server(
+    server: SimulatedServer, primary: Primary, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @contextmanager
+    def backlog(*_: object) -> Iterator[Primary]:
+        yield primary
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(primary_link, "Backlog", backlog)
+    client = connect(server)
+    await client.ask("REPLICAOF db1 1")
+    await primary.send((HISTORY, 100), line("INCR n"))
+    await client.ask("REPLICAOF NO ONE")
+    await trio.sleep(3)
+    assert await client.ask("INCR n") == b":2\r\n"
 
 
 async def test_a_former_primary_does_not_continue_after_a_write_during_the_handshake(
