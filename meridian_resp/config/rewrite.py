@@ -66,6 +66,8 @@ def rewrite(settings: Settings) -> None:
         new = rewritten(old, path, _with_absolute_dir(settings))
         if new != old:
             replace_file(path, new.encode("utf-8", "surrogateescape"))
+        else:  # an earlier call may have failed at this last step
+            sync_directory(str(path.resolve().parent))
     except StartError as error:
         raise RewriteError(f"Rewriting config file: {error.problems[0]}") from None
     except OSError as error:

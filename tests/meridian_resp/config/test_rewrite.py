@@ -401,3 +401,18 @@ def test_a_file_keeps_its_owner_and_group(tmp_path: Path) -> None:
     rewrite(Settings(config_file=path, hz=20))
     assert "hz 20\n" in path.read_text()
     assert (path.stat().st_uid, path.stat().st_gid) == (1234, 4321)
+
+
+def test_a_second_rewrite_does_not_hide_a_failed_sync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(directory: str) -> None:
+        raise OSError(errno.EIO, "I/O error")
+
+    path = tmp_path / "redis.conf"
+    path.write_text("hz 20\n")
+    settings = Settings(config_file=path, hz=30)
+    monkeypatch.setattr("meridian_resp.config.rewrite.sync_directory", fail)
+    for _ in range(2):
+        with pytest.raises(RewriteError, match="I/O error"):
+            rewrite(settings)
