@@ -136,7 +136,7 @@ class ContradictedCopies:
             newest is None
             or any(newest.ends.get(n) != ends[n] for n in contradicted)
             or self._has_unsaved_differences(newest, different)
-            or not newest.files.exists(CURRENT)
+            or not _is_in_place(newest.files)
         ):
             files = self._save_unless_failing()
             self._newest = _SafetyCopy(
@@ -195,6 +195,13 @@ class ContradictedCopies:
 def log_safety_copies(directory: str) -> None:
     for name in sorted(glob(f"{_PREFIX}*", root_dir=directory)):
         logger.warning("%s takes up disk space. %s", os.path.join(directory, name), _ADVICE)
+
+
+def _is_in_place(copy: FileSystem) -> bool:
+    try:
+        return copy.exists(CURRENT)
+    except OSError:
+        return False
 
 
 def _save(engine: Engine, number: int) -> FileSystem:

@@ -73,7 +73,7 @@ from storage.filenames import (
     LOCK,
     UNFINISHED,
 )
-from storage.os_files import OsFileSystem, boot_id
+from storage.os_files import OsFileSystem, boot_id, names_in, path_exists
 from storage.wal.archive import ARCHIVED_NAME
 
 logger = logging.getLogger("meridian")
@@ -321,7 +321,7 @@ def _look_for_redis_files(directory: str) -> None:
     if not names:
         return
     found = f"{os.path.abspath(directory)} contains data of Redis ({', '.join(names)})"
-    if os.path.exists(os.path.join(directory, CURRENT)):
+    if path_exists(directory, CURRENT):
         logger.warning("%s, which is ignored. Meridian uses its own data in this directory", found)
         return
     raise OSError(
@@ -333,7 +333,7 @@ def _look_for_redis_files(directory: str) -> None:
 
 def _look_for_backups(directory: str) -> None:
     """Raises OSError if the directory is a backup, an archive or an unfinished recovery."""
-    names = os.listdir(directory) if os.path.isdir(directory) else []
+    names = names_in(directory)
     if UNFINISHED in names:
         raise OSError(
             f"{os.path.abspath(directory)} is from a `meridian-ctl wal restore` that has not"
@@ -359,7 +359,7 @@ def _look_for_backups(directory: str) -> None:
 def _look_for_lost_data(directory: str) -> None:
     """Raises OSError if the directory has the identity of a node, but its data is missing."""
     node, current = (os.path.join(directory, name) for name in (DISPLAY_NAME, CURRENT))
-    if os.path.exists(node) and not os.path.exists(current):
+    if path_exists(node) and not path_exists(current):
         raise OSError(
             f"{os.path.abspath(current)} is missing, but {DISPLAY_NAME} exists: the keys of this"
             " node are lost. Restore the whole directory, or remove it to start as a new node"
@@ -379,7 +379,7 @@ def _look_for_replicas(engine: Engine, directory: str) -> None:
 def _look_for_own_keys(engine: Engine, own: Database, directory: str) -> None:
     """Raises OSError if keys were written while this cluster member ran as a single server."""
     replicated = {log.counts.keyspace for log in engine.groups.logs.values()}
-    is_member = replicated and os.path.exists(os.path.join(directory, DISPLAY_NAME))
+    is_member = replicated and path_exists(directory, DISPLAY_NAME)
     if is_member and own.count and own.keyspace_id not in replicated:
         raise _own_keys_error(directory)
 

@@ -136,6 +136,23 @@ def release_pages(data: Mapped, start: int, end: int) -> None:
             data.madvise(mmap.MADV_DONTNEED, first, length)
 
 
+def path_exists(*parts: str) -> bool:
+    """Like `os.path.exists`, but raises OSError if that is unknown, as after an I/O error."""
+    try:
+        os.stat(os.path.join(*parts))
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
+def names_in(directory: str) -> list[str]:
+    """Lists a directory, which may be missing. Raises OSError if it cannot be read."""
+    try:
+        return os.listdir(directory)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
 def sync_directory(directory: str) -> None:
     """Makes the names in a directory durable. Raises OSError."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -304,7 +321,7 @@ class OsFileSystem:
         return sorted(entry.name for entry in os.scandir(self.directory) if entry.is_file())
 
     def exists(self, name: str) -> bool:
-        return os.path.exists(self._path(name))
+        return path_exists(self._path(name))
 
     def size(self, name: str) -> int:
         return os.stat(self._path(name)).st_size

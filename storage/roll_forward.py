@@ -350,8 +350,10 @@ class _Manifests:
         #: Flushed system records that the log has not shown yet, with their directory.
         self._unseen: dict[Entry, str] = {}
         known = {} if copied is None else decode_system_records(copied.values)
-        for files in [files for files in logs if files.exists(CURRENT)]:
+        for files in logs:
             with suppress(CorruptionError, OSError):  # that may be the reason for the recovery
+                if not files.exists(CURRENT):
+                    continue
                 state = read_manifest(files)
                 log = self._logs[files.directory] = log_state(state)
                 if log.base_offset >= copied_offset:

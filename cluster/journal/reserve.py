@@ -39,7 +39,10 @@ def with_reserve(files: FileSystem, write: Callable[[], _Result]) -> _Result:
 
 
 def _size(files: FileSystem) -> int:
-    return files.size(NAME) if files.exists(NAME) else 0
+    try:
+        return files.size(NAME)
+    except OSError:  # the journal works without it
+        return 0
 
 
 def _release(files: FileSystem) -> bool:

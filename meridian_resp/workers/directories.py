@@ -20,7 +20,7 @@ from cluster.journal.identity_file import DISPLAY_NAME, decode_identity
 from meridian_resp.config.workers import NAME_PREFIX, worker_name
 from storage.errors import StorageError
 from storage.filenames import CURRENT, FileKind, parse_name
-from storage.os_files import OsFileSystem
+from storage.os_files import OsFileSystem, names_in, path_exists
 
 _MEMBER: Final = ".member"
 _RETIRED: Final = ".retired"
@@ -31,26 +31,16 @@ _DATA_KINDS: Final = (FileKind.CURRENT, FileKind.MANIFEST, FileKind.SEGMENT, Fil
 
 def workers_in(directory: str) -> list[int]:
     """Returns the numbers of the workers that may have keys in this directory."""
-    names = os.listdir(directory) if os.path.isdir(directory) else []
-    numbers = {int(found[1]) for found in map(_NAME.fullmatch, names) if found}
+    numbers = {int(found[1]) for found in map(_NAME.fullmatch, names_in(directory)) if found}
     return sorted(number for number in numbers if not has_retired(directory, number))
 
 
 def has_retired(directory: str, number: int) -> bool:
     """Returns whether a worker has left the cluster, and no older copy has replaced its data."""
     path = os.path.join(directory, worker_name(number))
-    if not os.path.exists(path + _RETIRED):
+    if not path_exists(path + _RETIRED):
         return False
-    return not _exists(path, CURRENT) or _exists(path, _RETIRED_INSIDE)
-
-
-def _exists(directory: str, name: str) -> bool:
-    """Returns whether a file exists. A missing permission raises OSError: it is no data loss."""
-    try:
-        os.stat(os.path.join(directory, name))
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    return True
+    return not path_exists(path, CURRENT) or path_exists(path, _RETIRED_INSIDE)
 
 
 def require_no_workers(directory: str) -> None:
@@ -104,8 +94,8 @@ def _require_no_copy(directory: str, numbers: list[int]) -> None:
 def require_present(directory: str, number: int) -> None:
     """Raises OSError if a worker has lost its directory."""
     path = os.path.abspath(os.path.join(directory, worker_name(number)))
-    is_present = all(_exists(path, name) for name in (CURRENT, DISPLAY_NAME))
-    if not is_present and os.path.exists(path + _MEMBER):
+    is_present = all(path_exists(path, name) for name in (CURRENT, DISPLAY_NAME))
+    if not is_present and path_exists(path + _MEMBER):
         raise OSError(
             f"the data in {path} is missing. Restore that directory. If it is lost, remove it and"
             f" the file {path}{_MEMBER}, and continue with Lost disks in docs/cluster.md"
@@ -115,7 +105,7 @@ def require_present(directory: str, number: int) -> None:
 def mark(directory: str, number: int, *, is_retired: bool) -> None:
     """Durably records whether a worker's directory is needed. Raises OSError."""
     files, name = OsFileSystem(directory), worker_name(number)
-    if os.path.exists(os.path.join(directory, name, _RETIRED_INSIDE)) != is_retired:
+    if path_exists(directory, name, _RETIRED_INSIDE) != is_retired:
         own = OsFileSystem(os.path.join(directory, name))
         if is_retired:
             own.create(_RETIRED_INSIDE).close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import gc
 import logging
+import os
 import resource
 import signal
 import socket
@@ -178,6 +179,28 @@ def test_a_directory_of_redis(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert app.main(settings) == 1
     assert "contains data of Redis (dump.rdb)" in capsys.readouterr().out
     assert [path.name for path in tmp_path.iterdir()] == ["dump.rdb"]
+
+
+@pytest.mark.parametrize("call", ["listdir", "stat"])
+@pytest.mark.parametrize("name", ["dump.rdb", "backup.manifest", "worker-1.member"])
+def test_an_io_error_does_not_skip_the_checks_of_the_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, name: str
+) -> None:
+    real = getattr(os, call)
+
+    def fail(path: object, **options: object) -> object:
+        if path == str(tmp_path):
+            if call == "listdir":  # only once, so that no later check fails in its place
+                patch.undo()
+            raise OSError(errno.EIO, "I/O error")
+        return real(path, **options)
+
+    (tmp_path / name).touch()
+    settings = Settings(dir=str(tmp_path), port=free_port(), http_port=0)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, call, fail)
+        with pytest.raises(OSError, match=r"I/O error|would be missing"):
+            app._engine(settings)
 
 
 @pytest.mark.parametrize("workers", [1, 2])

@@ -208,3 +208,12 @@ def test_a_sync_reaches_the_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     file.sync()
     file.close()
     assert durable == [b"content"]
+
+
+def test_a_file_that_cannot_be_looked_up_does_not_count_as_missing(tmp_path: Path) -> None:
+    """A node would take a new identity, and forget its votes."""
+    (tmp_path / "node").symlink_to("node")
+    files = OsFileSystem(str(tmp_path))
+    assert not files.exists("other")
+    with pytest.raises(OSError, match="symbolic links"):
+        files.exists("node")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from storage.filenames import UNFINISHED, FileKind, parse_name
-from storage.os_files import OsFileSystem
+from storage.os_files import OsFileSystem, path_exists
 from tools.ctl.output import Failure
 
 
@@ -17,7 +17,7 @@ def open_directory(path: str) -> OsFileSystem:
     """
     if not os.path.isdir(path):
         raise Failure(f"{path}: no such directory")
-    if os.path.exists(os.path.join(path, UNFINISHED)):
+    if path_exists(path, UNFINISHED):
         raise Failure(
             f"{path} is from a `wal restore` that has not finished. Remove it unless that command"
             " is still running, and run the command again"

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 from typing import TYPE_CHECKING
 
 from meridian_resp.errors import SYNTAX, CommandError
@@ -18,6 +17,7 @@ from meridian_resp.protocol.replies import OK, Reply, integer, simple
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Later, Outcome
 from meridian_resp.session.registry import Argument, Flag, Group
+from storage.os_files import names_in
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -31,11 +31,8 @@ SHUTDOWN_WORDS = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
 
 
 def redis_files(directory: str) -> list[str]:
-    """Names of files in a data directory that hold the keys of a Redis server."""
-    try:
-        names = os.listdir(directory)
-    except OSError:
-        return []
+    """Returns the files in a data directory that have the keys of Redis. Raises OSError."""
+    names = names_in(directory)
     return sorted(
         name for name in names if name.endswith(_REDIS_SUFFIXES) or name == _REDIS_LOG_DIRECTORY
     )
@@ -43,7 +40,10 @@ def redis_files(directory: str) -> list[str]:
 
 def _warn_about_dumps(context: Context) -> None:
     """Logs that no dump is written; raises CommandError if there is a dump of another server."""
-    names = redis_files(context.settings.server_dir)
+    try:
+        names = redis_files(context.settings.server_dir)
+    except OSError:
+        names = []  # the flush reports a disk that fails
     if names:
         raise CommandError(
             "ERR Meridian writes no RDB file, and the data directory holds one of Redis"

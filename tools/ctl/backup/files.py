@@ -25,7 +25,7 @@ from storage.errors import CorruptionError
 from storage.filenames import BACKUP_MANIFEST, INCOMPLETE_BACKUP_MANIFEST
 from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
-from storage.os_files import sync_directory
+from storage.os_files import names_in, path_exists, sync_directory
 from storage.read_view import Entry
 from storage.records import HEADER_BYTES, RecordType, generation_of
 from tools.ctl.output import Failure, Line, quoted, readable
@@ -142,7 +142,7 @@ def part_name(first_slot: int) -> str:
 
 def is_backup(directory: str) -> bool:
     """Returns whether a directory has files of a backup, complete or not."""
-    names = os.listdir(directory) if os.path.isdir(directory) else ()
+    names = names_in(directory)
     return any(
         name in (MANIFEST, INCOMPLETE_MANIFEST) or name.endswith(PART_SUFFIX) for name in names
     )
@@ -180,7 +180,7 @@ def write_manifest(directory: str, manifest: Manifest) -> None:
 
 def read_manifest(directory: str) -> Manifest:
     """Raises Failure unless the manifest is intact and covers each slot once."""
-    is_incomplete = os.path.exists(os.path.join(directory, INCOMPLETE_MANIFEST))
+    is_incomplete = path_exists(directory, INCOMPLETE_MANIFEST)
     name = INCOMPLETE_MANIFEST if is_incomplete else MANIFEST
     try:
         with open(os.path.join(directory, name), "rb") as file:
@@ -380,7 +380,7 @@ def read_blocks(directory: str, part: Part | Drafts) -> Iterator[tuple[bytes, in
     """
     path, running = os.path.join(directory, part.name), hashlib.sha256()
     bytes_max = part.block_bytes_max
-    if not os.path.exists(path):
+    if not path_exists(path):
         raise CorruptionError(part.name, None, "the file is missing")
     with open(path, "rb") as file:
         if (size := os.fstat(file.fileno()).st_size) != part.size_bytes:

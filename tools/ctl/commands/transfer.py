@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 
 from meridian_resp.transfer.psync import Backlog, Source
-from storage.os_files import sync_directory
+from storage.os_files import path_exists, sync_directory
 from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, plural
@@ -195,7 +195,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
 
 
 def _require_free(options: argparse.Namespace, path: str) -> None:
-    if os.path.exists(path) and not (options.replace and os.path.isfile(path)):
+    if path_exists(path) and not (options.replace and os.path.isfile(path)):
         raise Failure(f"{options.file} exists. --replace overwrites a regular file")
 
 
