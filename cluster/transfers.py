@@ -41,6 +41,7 @@ from cluster.safety_copies import ContradictedCopies
 from storage.codec import checksum
 from storage.engine import Engine
 from storage.errors import CorruptionError, GroupChangedError, StorageError
+from storage.group_state import Slots
 from storage.snapshots import PartitionSnapshot
 from storage.sstable.metadata import decode_metadata, encode_metadata
 from storage.wakeup import Wakeup
@@ -478,12 +479,13 @@ class Transfers:
         try:
             self._request_tick()
             if install.keeps_log:
-                await self._snapshots.repair(need.group.log, transfer.snapshot)
+                await self._snapshots.repair(need.group.log, transfer.snapshot, self._sole_slots())
             else:
                 while state.saved_number < install.save:
                     await transfer.wakeup.wait()
                 chosen = {one.group.number: snapshots[one] for one in install.needs}
-                await self._snapshots.install(chosen, install.dropped, install.remainders)
+                sole = self._sole_slots()
+                await self._snapshots.install(chosen, install.dropped, install.remainders, sole)
         except (StorageError, OSError):
             for part in parts:
                 await self._remove_files(part)
@@ -494,6 +496,16 @@ class Transfers:
             installs.end_install(state, install)
             self._request_tick()
         return True
+
+    def _sole_slots(self) -> Slots:
+        """Returns the slots of this node's copies that no reachable node could replace."""
+        state = self._state
+        return tuple(
+            span
+            for group in state.copies.values()
+            if not any(name != state.name and state.is_alive(name) for name in group.replicas)
+            for span in group.log.slots
+        )
 
     def _note_installed(self, parts: list[Transfer], damaged: list[Group]) -> None:
         self._has_transfer_failed = False

@@ -374,6 +374,7 @@ class Snapshots:
         snapshots: Mapping[int, PartitionSnapshot],
         dropped: Sequence[int] = (),
         kept: Mapping[int, GroupState] | None = None,
+        sole: Slots = (),
     ) -> None:
         """Atomically replaces this node's records in the snapshots' slots, and drops groups.
 
@@ -383,6 +384,8 @@ class Snapshots:
 
         Args:
             kept: new groups that take over the old copies' records in other slots.
+            sole: slots of which this node may have the only copy. The call raises CorruptionError
+                instead of replacing a damaged table whose unreadable part has some of them.
         """
         group_logs = self._store.group_logs
         states = {**(kept or {}), **{n: it.state for n, it in snapshots.items()}}
@@ -401,11 +404,11 @@ class Snapshots:
                 old.drop_after(snapshots[old.group].state.applied)
                 self._groups.backlog.note_replaced(old.group, old.last + 1)
             try:
-                await self._replace_copies(states, snapshots, dropped)
+                await self._replace_copies(states, snapshots, dropped, sole)
             finally:
                 group_logs.replaced = []
 
-    async def repair(self, log: GroupLog, snapshot: PartitionSnapshot) -> None:
+    async def repair(self, log: GroupLog, snapshot: PartitionSnapshot, sole: Slots = ()) -> None:
         """Like `install`, but keeps the group's log, which has applied all of the snapshot.
 
         The new records are those of the snapshot, and the effects of the entries applied since.
@@ -427,7 +430,7 @@ class Snapshots:
             async with self._worker():
                 await self._compactor.set_damaged_aside()
                 ring = self._compactor.wakeup.ring
-                await self._exchange(log.slots, snapshot.tables, newer, {}, ring)
+                await self._exchange(log.slots, snapshot.tables, newer, {}, ring, sole)
         except (StorageError, OSError):
             await self._remove_unlisted(newer)
             raise
@@ -451,6 +454,7 @@ class Snapshots:
         states: Mapping[int, GroupState],
         snapshots: Mapping[int, PartitionSnapshot],
         dropped: Sequence[int],
+        sole: Slots,
     ) -> None:
         # Take the offset after a sync. After a failed one, old records get higher offsets.
         await self._sync()
@@ -471,7 +475,7 @@ class Snapshots:
 
         tables = [table for it in snapshots.values() for table in it.tables]
         slots = other_slots([other_slots(it.state.slots for it in snapshots.values())])
-        await self._exchange(slots, tables, (), values, finish)
+        await self._exchange(slots, tables, (), values, finish, sole)
 
     async def _exchange(
         self,
@@ -480,6 +484,7 @@ class Snapshots:
         newer: Sequence[TableMetadata],
         values: dict[str, bytes],
         on_installed: Callable[[], None],
+        sole: Slots,
     ) -> None:
         """Replaces the records in these slots, with one edit of the manifest.
 
@@ -501,7 +506,7 @@ class Snapshots:
         added: list[AddedTable] = []
         try:
             for job in jobs:
-                tables = await self._rewrite(job, slots)
+                tables = await self._rewrite(job, slots, sole)
                 removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
                 added += [AddedTable(job.output_level, table) for table in tables]
             await self._sync()
@@ -521,7 +526,10 @@ class Snapshots:
         )
 
     async def reclaim(self) -> bool:
-        """Removes records of dropped groups from some tables; returns whether there were any."""
+        """Removes records of dropped groups from some tables; returns whether there were any.
+
+        A table stays if it has lost records of other groups. Its file may be readable again later.
+        """
         store = self._store
         if await self._is_in_memory(key_ranges(store.group_logs.unowned_slots())):
             await self._flush()
@@ -531,7 +539,8 @@ class Snapshots:
             keys, reshaped_offset = key_ranges(slots), store.group_logs.reshaped_offset
             # Deepest first: such a job needs room for one table, that of level 0 for many.
             for source in reversed(_inputs(self._tables.version, slots)):
-                if await self._has_records(source.table, keys):
+                table = source.table
+                if await self._has_records(table, keys) and not await self._has_holes(table):
                     break
             else:
                 return False
@@ -539,8 +548,8 @@ class Snapshots:
                 return True  # a new group may have flushed records of these slots meanwhile
             if source.level == 0 and await self._compactor.prepare_clear():
                 return True
-            job = self._clear(keys, {source.table.number})[0]
-            tables = await self._rewrite(job, slots)
+            job = self._clear(keys, {table.number})[0]
+            tables = await self._rewrite(job, slots, sole=other_slots([slots]))
             try:
                 # The drop must be durable first. A merge syncs, but a lost table is not merged.
                 await self._sync()
@@ -556,7 +565,9 @@ class Snapshots:
         live = self._compactor.live_keyspaces()
         return clear(self._tables.version, self._store.options, keys, live, numbers)
 
-    async def _rewrite(self, job: CompactionJob, slots: Slots) -> tuple[TableMetadata, ...]:
+    async def _rewrite(
+        self, job: CompactionJob, slots: Slots, sole: Slots
+    ) -> tuple[TableMetadata, ...]:
         """Runs a job that removes slots from its inputs; returns the new tables.
 
         A damaged table may have lost records of other partitions, too. Placeholder tables cover
@@ -565,11 +576,13 @@ class Snapshots:
         table = job.inputs[0].table
         if len(job.inputs) > 1 or table.number not in self._tables.damaged_numbers():
             return (await self._compactor.merge(job)).tables
-        lost = await self._lost_slots(table)
-        self._lost.pop(table.number, None)  # if the job fails, there may be more damage by now
-        unowned = self._store.group_logs.unowned_slots()
-        holes = key_ranges(other_slots([other_slots([lost]), slots, unowned]))
-        holes = tuple([part for part in holes if table.overlaps(part.start, part.end)])
+        # An earlier error may have passed, or there may be more damage by now.
+        lost = await self._run_blocking(_read_lost_slots, self._store.files, table)
+        self._lost.pop(table.number, None)
+        if table.size and self._holes(table, lost, slots, other_slots([sole])):
+            detail = "it is kept, because it has partitions of which no other copy can be reached"
+            raise CorruptionError(table_name(table.number), None, detail)
+        holes = self._holes(table, lost, slots)
         first = await self._installer.new_numbers(len(holes) + 1)
         tables = []
         for number, part in enumerate(holes, first):
@@ -581,6 +594,16 @@ class Snapshots:
             job = evolve(job, keys=readable, outputs_max=job.outputs_max + len(readable))
             tables += (await self._compactor.merge(job)).tables
         return tuple(sorted(tables, key=lambda table: table.smallest))
+
+    def _holes(self, table: TableMetadata, lost: Slots, *ignored: Slots) -> list[KeyRange]:
+        """Returns the key ranges of a table's lost slots that belong to groups of this node."""
+        unowned = self._store.group_logs.unowned_slots()
+        owned = key_ranges(other_slots([other_slots([lost]), unowned, *ignored]))
+        return [part for part in owned if table.overlaps(part.start, part.end)]
+
+    async def _has_holes(self, table: TableMetadata) -> bool:
+        is_damaged = table.number in self._tables.damaged_numbers()
+        return is_damaged and bool(self._holes(table, await self._lost_slots(table)))
 
     @property
     def _flushed_offset(self) -> int:

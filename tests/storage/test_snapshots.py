@@ -632,6 +632,31 @@ async def test_a_dropped_group_does_not_return_without_its_lost_table(
             assert not found.groups.logs
 
 
+@pytest.mark.parametrize("work", ["reclaim", "install"])
+async def test_a_table_that_cannot_be_opened_for_a_while_keeps_the_only_copy(
+    autojump_clock: trio.testing.MockClock, work: str
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        await write(engine, Random(1), [1, 2, 3], 12)
+        await engine.flush()
+        snapshot, contents = await make(engine)
+        expected = live(engine, 1)
+    tables = [name for name in files.names() if name.endswith(".sst")]
+    files.on_call = FailWhile(errno.EIO, lambda call, name: call == "map" and name in tables)
+    async with running(files) as engine:
+        if work == "reclaim":
+            engine.groups.drop(engine.groups.logs[2])
+            assert not await engine.snapshots.reclaim()
+        else:
+            received = await receive(engine, snapshot, contents)
+            with pytest.raises(CorruptionError, match="no other copy"):
+                await engine.snapshots.install({2: received}, sole=SLOTS[1])
+    files.on_call = None
+    async with running(files) as engine:
+        assert live(engine, 1) == expected
+
+
 async def test_a_reclaim_that_cannot_sync_the_log_leaves_no_new_table(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

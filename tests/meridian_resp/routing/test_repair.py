@@ -21,6 +21,7 @@ from storage.sstable.metadata import TableMetadata
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import member, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
 
 A = KEYS[1]
@@ -319,3 +320,30 @@ async def test_a_snapshot_reaches_the_terms_that_probes_list(autojump_clock: Clo
             await trio.sleep(7)
         assert servers[4].serving.replicas.transfers.installed == 1
         assert await compare(servers) == {"equal": 4}
+
+
+async def test_a_move_does_not_replace_a_damaged_table_with_the_only_copy(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(partitions=3) as servers:
+        maps = Maps.starting_with(servers.map)
+        for number, owner in enumerate((1, 2, 1)):
+            maps.move(number, [node_id(owner)])
+        for _ in range(5):
+            await follow(servers, maps)
+        await servers.ask(1, *[f"SET {key} value" for key in MANY])
+        await servers.ask(1, "SAVE")
+        (name,) = [name for name in servers[1].files.names() if name.endswith(".sst")]
+        servers[1].files.rename(name, "away")
+        servers.kill(1)
+        await servers.start(1)
+        maps.move(1, [node_id(1)])
+        for _ in range(5):
+            await follow(servers, maps)
+        servers[1].files.rename("away", name)
+        servers.kill(1)
+        await servers.start(1)
+        for _ in range(5):
+            await follow(servers, maps)
+        assert set(await servers.connect(1).pipeline(*[f"GET {key}" for key in MANY])) == {"value"}
+        assert all(part.voters == (node_id(1),) for part in maps.newest.partitions.values())
