@@ -279,6 +279,10 @@ class Engine:
         """
         await self._syncer.sync_now()
 
+    def check_syncs(self) -> None:
+        """Refuses writes while an fsync of the log hangs. Call it once a second."""
+        self._syncer.check_progress()
+
     async def background_step(self) -> None:
         """Runs the pending work of each background task once, in sequence.
 

@@ -15,8 +15,8 @@ effects.
 
 `refusal` is the reason why writes should not be tried. It is cleared when its cause has gone.
 There are two kinds:
-* hard (commit raises without trying): no usable segment, an append failed, a sync failed, the
-  manifest was deleted;
+* hard (commit raises without trying): no usable segment, an append failed, a sync failed or
+  hangs, the manifest was deleted;
 * soft (commit still works while possible, so that expiry can use the remaining space): no next
   segment could be reserved and the current one is nearly used up, or flushes are far behind.
 """
@@ -145,6 +145,7 @@ class Store:
         self._has_overrun = False
         self._sync_error: OSError | None = None
         self._file_loss: str | None = None
+        self._stall: str | None = None
         self._is_open = False
         self._seal_wanted = False
         self._memtable_bytes_max = options.memtable_bytes_max
@@ -523,6 +524,8 @@ class Store:
             blocked = self._file_loss
         elif log.sync_failed:
             blocked = f"the write-ahead log could not be synced ({_text(self._sync_error)})"
+        elif self._stall is not None:
+            blocked = self._stall
         elif self._append_error is not None:
             blocked = f"the write-ahead log takes no writes ({_text(self._append_error)})"
         elif log.writer is None:
@@ -597,6 +600,12 @@ class Store:
     def note_file_loss(self, reason: str | None) -> None:
         """Refuses writes with this reason, until it is called with None."""
         self._file_loss = reason
+        self.assess()
+        self._notify()
+
+    def note_stall(self, reason: str | None) -> None:
+        """Like `note_file_loss`, for a sync that hangs."""
+        self._stall = reason
         self.assess()
         self._notify()
 

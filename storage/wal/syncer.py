@@ -11,6 +11,7 @@ When the log has been idle for a second, one more sync makes the durable mark it
 
 After a failed sync, no record is synced or appended until the unsynced records have been written
 again to a new segment (see `write_ahead_log`). This is retried every second. Reads continue.
+Writes are also refused while a sync hangs, because they would only pile up in memory.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ SYNC_INTERVAL_S = 1.0
 RETRY_INTERVAL_S = 1.0
 #: With the policy `no`, more unsynced bytes than this cause a sync within `SYNC_INTERVAL_S`.
 UNSYNCED_BYTES_MAX = 8 << 20
+#: A sync that has run for this long counts as hanging.
+STALL_S = 20
 
 
 class Syncer:
@@ -70,11 +73,25 @@ class Syncer:
         self._list_segments = list_segments
         self._lock = trio.Lock()
         self._is_requested = False
+        self._syncs_seen = self._running_s = 0
 
     def request(self) -> None:
         """Makes `run` sync the log soon, whatever the policy."""
         self._is_requested = True
         self._store.sync_wakeup.ring()
+
+    def check_progress(self) -> None:
+        """Call it once a second. It counts calls, so that a pause of the process does not count."""
+        was_stalled = self._running_s >= STALL_S
+        is_running = self._lock.locked() and self.syncs == self._syncs_seen
+        self._syncs_seen, self._running_s = self.syncs, self._running_s + 1 if is_running else 0
+        if self._running_s == STALL_S:
+            reason = f"an fsync has not returned within {STALL_S} s"
+            logger.error("%s; writes are refused until it does. Check the disk", reason)
+            self._store.note_stall(reason)
+        elif was_stalled and not is_running:
+            logger.warning("the fsync has returned")
+            self._store.note_stall(None)
 
     async def run(self) -> None:
         """Syncs until cancelled. Cancellation lets a running sync finish."""
