@@ -122,7 +122,8 @@ class ManifestLog:
         self._number = 0
         self._seed = 0
         self._rotate_at = 0
-        self._last_record_at = 0
+        #: The position and the verified bytes of the last record that was replayed.
+        self._last_record = 0, b""
         #: CURRENT may have been replaced, and the directory has not been synced since.
         self._is_current_doubtful = False
         self._is_closed = False
@@ -172,9 +173,9 @@ class ManifestLog:
         Raises:
             OSError: it is unknown which edits are durable.
         """
-        file, start = self._file, self._last_record_at
+        file = self._file
         if file is not None:
-            file.write_at(start, file.read_at(start, file.position - start))
+            file.write_at(*self._last_record)
             file.sync()
             self._mark(file)
         self._files.sync_dir()
@@ -288,7 +289,7 @@ def open_manifest(
         detail = f"the record is invalid, but the file was durable up to byte {durable}"
         raise CorruptionError(name, end, detail)
     log = ManifestLog(files, state, rotate_bytes=rotate_bytes)
-    log._number, log._last_record_at = number, start
+    log._number, log._last_record = number, (start, data[start:end])
     if end == len(data) and not is_read_only:
         log._file = files.open_append(name)
         log._seed, log._rotate_at = seed, max(rotate_bytes, end)

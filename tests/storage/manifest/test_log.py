@@ -186,6 +186,15 @@ def test_edits_that_a_restart_has_read_survive_a_power_failure(hook, rotate_byte
         assert found(log.state) >= {1, 2}
 
 
+def test_a_start_writes_back_only_bytes_that_it_has_verified():
+    files, _ = filled(2)
+    log = open_manifest(files)
+    file = files.open_append(manifest_name(1))
+    file.write_at(log_end(files) - 8, bytes(8))  # a second read would get these
+    log.settle()
+    assert open_manifest(files).state == log.state
+
+
 def test_edit_that_does_not_fit_writes_nothing():
     files, log = filled(2)
     steps, state = len(files.steps), log.state
