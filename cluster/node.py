@@ -209,6 +209,7 @@ class ClusterNode:
         #: Inputs with their sizes.
         self._inbox: deque[tuple[events.Input, int]] = deque()
         self._inbox_bytes = 0
+        self._unsaved_since = math.inf
         #: By request id, oldest first.
         self._requests: dict[int, _PendingRequest] = {}
         #: Requests that changed a setting. They are replayed when the control plane restarts.
@@ -465,7 +466,7 @@ class ClusterNode:
             elif not saves:
                 await self._journal_wakeup.wait(max(0, check_at - trio.current_time()))
             elif await self._journal.write(write := saves.next_write()):
-                saves.is_failing = False
+                saves.is_failing, self._unsaved_since = False, math.inf
                 self._handle(events.Saved(write), self._io.monotonic())
                 self._flush()
             else:
@@ -489,7 +490,7 @@ class ClusterNode:
         logger.warning("This is node %s from now on", node)
         # Everything that is pending was meant for the previous control plane.
         self._inbox.clear()
-        self._inbox_bytes = 0
+        self._inbox_bytes, self._unsaved_since = 0, math.inf
         pending = list(self._requests)
         for request in self._settings.values():
             self._enqueue(events.Requested(0, request))
@@ -550,6 +551,10 @@ class ClusterNode:
         self.peers.flush()
         if outbox.saves.queued_bytes:
             self._journal_wakeup.ring()
+            now = self._io.monotonic()
+            self._unsaved_since = min(self._unsaved_since, now)
+            if now - self._unsaved_since > self._options.limits.save_timeout_s:
+                outbox.saves.is_failing = True
             if outbox.saves.queued_bytes > self._options.limits.unsaved_bytes_max:
                 raise ClusterStopped("the cluster journal could not be written for too long")
         due = next(iter(self._requests.values())).expires_at if self._requests else math.inf

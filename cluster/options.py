@@ -89,6 +89,7 @@ class NodeLimits:
         request_timeout_s: after this long the outcome of a request is reported as unknown.
         leave_timeout_s: time for announcing a shutdown.
         unsaved_bytes_max: the process exits if more journal bytes than this wait to be written.
+        save_timeout_s: the journal counts as failing when no write has finished for this long.
     """
 
     inbox_count_max: int = 8192
@@ -98,6 +99,7 @@ class NodeLimits:
     request_timeout_s: float = 15.0
     leave_timeout_s: float = 5.0
     unsaved_bytes_max: int = 256 << 20
+    save_timeout_s: float = 20.0
 
     def validate(self) -> None:
         least = FRAME_BYTES_MAX
@@ -108,6 +110,7 @@ class NodeLimits:
             ("requests_max", self.requests_max >= 1, "at least 1"),
             ("request_timeout_s", self.request_timeout_s > 0, "more than 0"),
             ("leave_timeout_s", self.leave_timeout_s >= 0, "at least 0"),
+            ("save_timeout_s", self.save_timeout_s > 0, "more than 0"),
             ("unsaved_bytes_max", self.unsaved_bytes_max > 0, "more than 0"),
         ):
             if not is_valid:

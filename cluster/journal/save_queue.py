@@ -45,7 +45,7 @@ class _Save:
 class SaveQueue:
     def __init__(self) -> None:
         self.queued_bytes = 0
-        #: The last write has failed, or the journal file has lost its records.
+        #: The last write has failed or hangs, or the journal file has lost its records.
         self.is_failing = False
         self._saves: deque[_Save] = deque()
         self._rewritten_bytes = 0

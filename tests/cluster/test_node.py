@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -189,6 +190,19 @@ async def test_a_node_reports_that_its_journal_cannot_be_written(tmp_path: Path)
         fault.active = False
         await until(lambda: answers)
         assert not await troubles()
+
+
+async def test_a_journal_that_hangs_counts_as_failing(tmp_path: Path) -> None:
+    files, answers, disk_returns = CrashableFileSystem(), [], threading.Event()
+    async with running(options_for(tmp_path, save_timeout_s=0.05), files) as node:
+        await node.request(Form())
+        saves = node._plane.state.outbox.saves
+        files.on_call = lambda *_: disk_returns.wait(30)
+        node.request_nowait(SetSetting("a", "b"), answers.append)
+        await until(lambda: saves.is_failing)
+        assert not answers
+        disk_returns.set()
+        await until(lambda: answers and not saves.is_failing)
 
 
 async def test_a_damaged_journal_is_replaced_from_memory_after_a_failed_write(
