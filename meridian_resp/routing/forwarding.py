@@ -57,6 +57,8 @@ _ANSWERED: Final = Status.ANSWERED
 _RUNNING: Final = Status.RUNNING
 #: A long command may outlast this many leaders, for example in a rolling restart.
 _REFUSALS_MAX: Final = 5
+#: A leader that cannot serve refuses a blocking command sooner than this.
+_SERVED_S: Final = 5.0
 #: The client's node counts these errors. The leader counts all others.
 _LATE_ERRORS: Final = (b"-NOQUORUM", b"-UNKNOWN", b"-CLUSTERDOWN")
 STOPPING: Final = "CLUSTERDOWN This node is stopping; nothing was done"
@@ -399,7 +401,7 @@ class Forwarding:
         self._retried += 1
         request.refused_on, request.route = request.route, None
         now, timeout_s = self._monotonic(), self._settings.cluster_forward_timeout_ms / 1000
-        if request.blocking is not None and now - request.since > timeout_s:
+        if request.blocking is not None and now - request.since > min(timeout_s, _SERVED_S):
             request.first_refused, request.refusals = now, 0  # it has waited at a working leader
         self._restart_clock(request, now)
         request.first_refused = min(request.first_refused, now)
