@@ -284,6 +284,7 @@ class Store:
             return  # the append reports a disk that fails
         # The next segment begins with a copy of the entries that are still uncommitted.
         needed = length * (3 if self.group_logs.is_used else 2) + self.unflushed_bytes()
+        needed -= min(length, self.log.room_bytes())
         if needed > free:
             raise BatchTooLargeError(length, needed, free)
 

@@ -302,7 +302,8 @@ async def test_a_full_leader_hands_over_to_nodes_whose_snapshots_have_failed(
     async with joined(4, storage=SIZES, disk_reserve_mb=1) as servers:
         full = servers[await fail_all_snapshots(servers)]
         full.files.capacity = sum(map(full.files.size, full.files.names()))
-        await servers.ask(1, *[f"SET {{{A}}}{key} {VALUE}" for key in range(8)])
+        for key in range(8):
+            await servers.ask(1, f"SET {{{A}}}{key} {VALUE}")
         await trio.sleep(5)
         assert full.engine.trouble
         assert await servers.ask(1, f"SET {A} 1") == "OK"
