@@ -81,7 +81,7 @@ class Syncer:
         self._store.sync_wakeup.ring()
 
     def check_progress(self) -> None:
-        """Call it once a second. It counts calls, so that a pause of the process does not count."""
+        """Call it once a second. It counts calls, so a pause of the process is left out."""
         was_stalled = self._running_s >= STALL_S
         is_running = self._lock.locked() and self.syncs == self._syncs_seen
         self._syncs_seen, self._running_s = self.syncs, self._running_s + 1 if is_running else 0

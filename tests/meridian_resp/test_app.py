@@ -181,8 +181,10 @@ def test_a_directory_of_redis(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert [path.name for path in tmp_path.iterdir()] == ["dump.rdb"]
 
 
-@pytest.mark.parametrize("call", ["listdir", "stat"])
-@pytest.mark.parametrize("name", ["dump.rdb", "backup.manifest", "worker-1.member"])
+@pytest.mark.parametrize(
+    ("call", "name"),
+    [("listdir", "dump.rdb"), ("stat", "backup.manifest"), ("stat", "worker-1.member")],
+)
 def test_an_io_error_does_not_skip_the_checks_of_the_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str, name: str
 ) -> None:

@@ -118,7 +118,7 @@ async def test_a_temporary_file_that_cannot_be_closed_does_not_end_the_server(
     await client.ask("REPLICAOF db1 1")
     await primary.send((HISTORY, 100), line("INCR n"))
     await client.ask("REPLICAOF NO ONE")
-    await trio.sleep(3)
+    await primary.send()
     assert await client.ask("INCR n") == b":2\r\n"
 
 

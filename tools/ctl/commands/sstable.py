@@ -119,7 +119,7 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
         if error := tables.open_error(name):
             raise Failure(
                 f"{name} cannot be opened ({error.strerror}), but may be intact. No record was "
-                "changed. Repeat the command. To give up the whole table, move the file away first"
+                "changed. Repeat the command. To accept its loss, move the file away first"
             )
         found = await tables.survey(number)
         if found is None:
@@ -156,7 +156,7 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
 
 
 def _keep(directory: str, name: str) -> str:
-    """Links a table into a subdirectory, because its errors may pass. Returns the new path.
+    """Links a table into a subdirectory, because its errors may be temporary. Returns the path.
 
     The path is empty if the table is missing or cannot be linked. The repair goes on without it.
     """

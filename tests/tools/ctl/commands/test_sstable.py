@@ -136,7 +136,7 @@ def test_older_records_are_counted_if_no_server_has_found_the_damage(
     assert "some of 5 older ones" in capsys.readouterr().err
 
 
-def test_a_table_is_not_given_up_because_of_an_error_that_may_pass(
+def test_a_table_that_cannot_be_opened_is_kept(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trio.run(fill, tmp_path)
