@@ -18,6 +18,7 @@ from typing import Final
 import trio
 
 from cluster.raft.quorum import majority_of
+from cluster.replication.copies import repair_copies
 from cluster.replication.group import Group
 from cluster.replication.link import Link
 from cluster.replication.messages import (
@@ -89,6 +90,8 @@ class Repairs:
         #: The fraction of the interval until each group is due. It starts at a random value, which
         #: spreads the work and keeps frequent restarts from postponing it forever.
         left: dict[Group, float] = {}
+        # A pending move must not rely on a copy whose table could not be opened at the start.
+        await self._find_damage()
         async with trio.open_nursery() as nursery:
             while True:
                 await trio.sleep(_CHECK_S)
@@ -114,6 +117,8 @@ class Repairs:
             is_known = group.is_damaged or group.number in self._state.installing
             if lost & group.slots and not is_known:
                 self._mark(group, "cannot be read completely")
+        if lost:
+            repair_copies(self._state)  # the leaders must know it before these copies are in sync
 
     def _count_again(self) -> None:
         """Starts a recount, as after a split, as soon as this node leads with an intact copy."""

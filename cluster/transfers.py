@@ -479,13 +479,14 @@ class Transfers:
         try:
             self._request_tick()
             if install.keeps_log:
-                await self._snapshots.repair(need.group.log, transfer.snapshot, self._sole_slots())
+                await self._snapshots.repair(need.group.log, transfer.snapshot, self._sole_slots)
             else:
                 while state.saved_number < install.save:
                     await transfer.wakeup.wait()
                 chosen = {one.group.number: snapshots[one] for one in install.needs}
-                sole = self._sole_slots()
-                await self._snapshots.install(chosen, install.dropped, install.remainders, sole)
+                await self._snapshots.install(
+                    chosen, install.dropped, install.remainders, self._sole_slots
+                )
         except (StorageError, OSError):
             for part in parts:
                 await self._remove_files(part)
@@ -499,13 +500,15 @@ class Transfers:
 
     def _sole_slots(self) -> Slots:
         """Returns the slots of this node's copies that no reachable node could replace."""
+        copies = [group for group in self._state.copies.values() if not self._is_repairable(group)]
+        return tuple([span for group in copies for span in group.log.slots])
+
+    def _is_repairable(self, group: Group) -> bool:
+        # The damage must be announced first. Otherwise two voters could rely on each other.
         state = self._state
-        return tuple(
-            span
-            for group in state.copies.values()
-            if not any(name != state.name and state.is_alive(name) for name in group.replicas)
-            for span in group.log.slots
-        )
+        links = [state.links[name] for name in group.replicas if name in state.links]
+        intact = [link.peer for link in links if group.number not in link.damaged]
+        return group.is_damaged and any(map(state.is_alive, intact))
 
     def _note_installed(self, parts: list[Transfer], damaged: list[Group]) -> None:
         self._has_transfer_failed = False
@@ -549,10 +552,13 @@ class Transfers:
     async def _reclaim(self) -> None:
         """Free the space of dropped copies, also of those that were dropped before the start."""
         group_logs = self._engine.store.group_logs
-        reclaimed = -1
+        reclaimed = -1, 0
         while True:
+            # A damaged table is skipped, so its repair is a reason to look again.
+            repaired = self.repaired + self._snapshots.recovered
             offset = group_logs.reshaped_offset
-            if not group_logs.has_dropped or offset == reclaimed or self._state.layout is None:
+            is_done = not group_logs.has_dropped or (offset, repaired) == reclaimed
+            if is_done or self._state.layout is None:
                 await self._reclaim_wakeup.wait()
                 continue
             for _ in range(_RECLAIM_WAITS_MAX):
@@ -563,7 +569,7 @@ class Transfers:
             try:
                 while offset == group_logs.reshaped_offset and self._may_reclaim():
                     if not await self._snapshots.reclaim():
-                        reclaimed = offset
+                        reclaimed = offset, repaired
                         break
             except (StorageError, OSError) as error:
                 logger.error("The space of dropped partitions cannot be freed: %s", error)

@@ -234,7 +234,7 @@ class Snapshots:
     async def watch_unopened(self) -> None:
         """Examines the tables that a compaction could not open, again and again until cancelled.
 
-        Such an error often passes. A cluster node uses `find_lost_slots` instead.
+        Such an error is often temporary. A cluster node replaces the table instead.
         """
         tables = self._tables
         while not self._store.group_logs.is_used:
@@ -374,7 +374,7 @@ class Snapshots:
         snapshots: Mapping[int, PartitionSnapshot],
         dropped: Sequence[int] = (),
         kept: Mapping[int, GroupState] | None = None,
-        sole: Slots = (),
+        find_sole: Callable[[], Slots] = tuple,
     ) -> None:
         """Atomically replaces this node's records in the snapshots' slots, and drops groups.
 
@@ -384,8 +384,8 @@ class Snapshots:
 
         Args:
             kept: new groups that take over the old copies' records in other slots.
-            sole: slots of which this node may have the only copy. The call raises CorruptionError
-                instead of replacing a damaged table whose unreadable part has some of them.
+            find_sole: returns the slots of which no other node may have an intact copy. A damaged
+                table that has lost some of them is kept, and the call raises CorruptionError.
         """
         group_logs = self._store.group_logs
         states = {**(kept or {}), **{n: it.state for n, it in snapshots.items()}}
@@ -404,11 +404,13 @@ class Snapshots:
                 old.drop_after(snapshots[old.group].state.applied)
                 self._groups.backlog.note_replaced(old.group, old.last + 1)
             try:
-                await self._replace_copies(states, snapshots, dropped, sole)
+                await self._replace_copies(states, snapshots, dropped, find_sole)
             finally:
                 group_logs.replaced = []
 
-    async def repair(self, log: GroupLog, snapshot: PartitionSnapshot, sole: Slots = ()) -> None:
+    async def repair(
+        self, log: GroupLog, snapshot: PartitionSnapshot, find_sole: Callable[[], Slots] = tuple
+    ) -> None:
         """Like `install`, but keeps the group's log, which has applied all of the snapshot.
 
         The new records are those of the snapshot, and the effects of the entries applied since.
@@ -430,7 +432,7 @@ class Snapshots:
             async with self._worker():
                 await self._compactor.set_damaged_aside()
                 ring = self._compactor.wakeup.ring
-                await self._exchange(log.slots, snapshot.tables, newer, {}, ring, sole)
+                await self._exchange(log.slots, snapshot.tables, newer, {}, ring, find_sole)
         except (StorageError, OSError):
             await self._remove_unlisted(newer)
             raise
@@ -454,7 +456,7 @@ class Snapshots:
         states: Mapping[int, GroupState],
         snapshots: Mapping[int, PartitionSnapshot],
         dropped: Sequence[int],
-        sole: Slots,
+        find_sole: Callable[[], Slots],
     ) -> None:
         # Take the offset after a sync. After a failed one, old records get higher offsets.
         await self._sync()
@@ -475,7 +477,7 @@ class Snapshots:
 
         tables = [table for it in snapshots.values() for table in it.tables]
         slots = other_slots([other_slots(it.state.slots for it in snapshots.values())])
-        await self._exchange(slots, tables, (), values, finish, sole)
+        await self._exchange(slots, tables, (), values, finish, find_sole)
 
     async def _exchange(
         self,
@@ -484,7 +486,7 @@ class Snapshots:
         newer: Sequence[TableMetadata],
         values: dict[str, bytes],
         on_installed: Callable[[], None],
-        sole: Slots,
+        find_sole: Callable[[], Slots],
     ) -> None:
         """Replaces the records in these slots, with one edit of the manifest.
 
@@ -506,7 +508,7 @@ class Snapshots:
         added: list[AddedTable] = []
         try:
             for job in jobs:
-                tables = await self._rewrite(job, slots, sole)
+                tables = await self._rewrite(job, slots, find_sole)
                 removed += [RemovedTable(part.level, part.table.number) for part in job.inputs]
                 added += [AddedTable(job.output_level, table) for table in tables]
             await self._sync()
@@ -549,7 +551,7 @@ class Snapshots:
             if source.level == 0 and await self._compactor.prepare_clear():
                 return True
             job = self._clear(keys, {table.number})[0]
-            tables = await self._rewrite(job, slots, sole=other_slots([slots]))
+            tables = await self._rewrite(job, slots, lambda: other_slots([slots]))
             try:
                 # The drop must be durable first. A merge syncs, but a lost table is not merged.
                 await self._sync()
@@ -566,7 +568,7 @@ class Snapshots:
         return clear(self._tables.version, self._store.options, keys, live, numbers)
 
     async def _rewrite(
-        self, job: CompactionJob, slots: Slots, sole: Slots
+        self, job: CompactionJob, slots: Slots, find_sole: Callable[[], Slots]
     ) -> tuple[TableMetadata, ...]:
         """Runs a job that removes slots from its inputs; returns the new tables.
 
@@ -579,8 +581,8 @@ class Snapshots:
         # An earlier error may have passed, or there may be more damage by now.
         lost = await self._run_blocking(_read_lost_slots, self._store.files, table)
         self._lost.pop(table.number, None)
-        if table.size and self._holes(table, lost, slots, other_slots([sole])):
-            detail = "it is kept, because it has partitions of which no other copy can be reached"
+        if table.size and self._holes(table, lost, slots, other_slots([find_sole()])):
+            detail = "it is kept, because it has partitions of which no intact copy can be reached"
             raise CorruptionError(table_name(table.number), None, detail)
         holes = self._holes(table, lost, slots)
         first = await self._installer.new_numbers(len(holes) + 1)

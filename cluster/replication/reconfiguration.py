@@ -72,7 +72,14 @@ def _follow_map(state: NodeState, layout: Layout, group: Group) -> None:
         return
     ready = {state.name, *[link.peer for link in group.in_sync + group.learners_in_sync]}
     has_majority = len(ready.intersection(wanted)) >= majority_of(len(wanted))
-    if has_majority and ready.union(voters).issuperset(wanted):
+    if not (has_majority and ready.union(voters).issuperset(wanted)):
+        return
+    damaged = {name for name, link in state.links.items() if group.number in link.damaged}
+    if group.is_damaged:
+        damaged.add(state.name)
+    if damaged.issuperset(ready.intersection(wanted)):
+        state.review(state.options.retry_s)  # the leaving voters may have the last intact copies
+    else:
         _change(state, group, wanted, voters)
 
 

@@ -650,8 +650,8 @@ async def test_a_table_that_cannot_be_opened_for_a_while_keeps_the_only_copy(
             assert not await engine.snapshots.reclaim()
         else:
             received = await receive(engine, snapshot, contents)
-            with pytest.raises(CorruptionError, match="no other copy"):
-                await engine.snapshots.install({2: received}, sole=SLOTS[1])
+            with pytest.raises(CorruptionError, match="no intact copy"):
+                await engine.snapshots.install({2: received}, find_sole=lambda: SLOTS[1])
     files.on_call = None
     async with running(files) as engine:
         assert live(engine, 1) == expected

@@ -21,7 +21,7 @@ from storage.sstable.metadata import TableMetadata
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import member, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
-from tests.meridian_resp.routing.test_disk_space import follow
+from tests.meridian_resp.routing.test_disk_space import follow, records
 from tests.sim.replication.maps import Maps
 
 A = KEYS[1]
@@ -322,28 +322,84 @@ async def test_a_snapshot_reaches_the_terms_that_probes_list(autojump_clock: Clo
         assert await compare(servers) == {"equal": 4}
 
 
-async def test_a_move_does_not_replace_a_damaged_table_with_the_only_copy(
-    autojump_clock: Clock,
+async def test_the_space_of_a_dropped_copy_is_freed_after_a_repair(autojump_clock: Clock) -> None:
+    async with joined(4, partitions=3) as servers:
+        maps, server = Maps.starting_with(servers.map), servers[1]
+        await servers.ask(1, *[f"SET {key} {key * 20}" for key in MANY])
+        await trio.sleep(1)
+        await servers.ask(1, "SAVE")
+        maps.move(1, map(node_id, (2, 3, 4)))
+        while 1 in server.engine.groups.logs:
+            await follow(servers, maps)
+        server.files.on_call = FailWhile(errno.EIO, lambda call, name: call == "map")
+        servers.isolate(1)
+        await trio.sleep(40)
+        assert server.engine.statistics().damaged_tables
+        server.files.on_call = None
+        servers.heal()
+        for _ in range(20):
+            await follow(servers, maps)
+        assert records(servers, 1) < 0.75 * len(MANY)
+
+
+@pytest.mark.parametrize("owners", [(1,), (1, 2)])
+@pytest.mark.parametrize("pause_s", [0, 10])
+async def test_a_move_does_not_replace_the_last_tables_of_another_partition(
+    autojump_clock: Clock, owners: tuple[int, ...], pause_s: int
+) -> None:
+    """The table is missing on all owners for a while. The pause lets them announce the damage."""
+    async with joined(partitions=3) as servers:
+        maps, names = Maps.starting_with(servers.map), {}
+
+        async def restart(renamed: dict[int, tuple[str, str]]) -> None:
+            for number in owners:
+                servers[number].files.rename(*renamed[number])
+                servers.kill(number)
+            for number in owners:
+                await servers.start(number)
+
+        async def move(targets: dict[int, tuple[int, ...]]) -> None:
+            for partition, numbers in targets.items():
+                maps.move(partition, map(node_id, numbers))
+            for _ in range(8):
+                await follow(servers, maps)
+
+        await move({0: owners, 1: (3,), 2: owners})
+        await servers.ask(1, *[f"SET {key} value" for key in MANY])
+        await trio.sleep(1)
+        for number in owners:
+            await servers.ask(number, "SAVE")
+            (names[number],) = [name for name in servers[number].files.names() if ".sst" in name]
+        await restart({number: (name, "away") for number, name in names.items()})
+        await trio.sleep(pause_s)
+        await move({1: owners})
+        await restart({number: ("away", name) for number, name in names.items()})
+        await move({})
+        assert set(await servers.connect(1).pipeline(*[f"GET {key}" for key in MANY])) == {"value"}
+        assert set(maps.newest.partitions[1].voters) == set(map(node_id, owners))
+
+
+@pytest.mark.parametrize("pause_s", [0, 10])
+async def test_the_intact_voters_do_not_leave_before_a_repair(
+    autojump_clock: Clock, pause_s: int
 ) -> None:
     async with joined(partitions=3) as servers:
-        maps = Maps.starting_with(servers.map)
-        for number, owner in enumerate((1, 2, 1)):
-            maps.move(number, [node_id(owner)])
-        for _ in range(5):
-            await follow(servers, maps)
         await servers.ask(1, *[f"SET {key} value" for key in MANY])
+        await trio.sleep(1)
         await servers.ask(1, "SAVE")
-        (name,) = [name for name in servers[1].files.names() if name.endswith(".sst")]
-        servers[1].files.rename(name, "away")
+        (name,) = [name for name in servers[1].files.names() if ".sst" in name]
+        servers[1].files.unlink(name)
         servers.kill(1)
         await servers.start(1)
-        maps.move(1, [node_id(1)])
+        files, maps = servers[1].files, Maps.starting_with(servers.map)
+        files.on_call = FailWhile(errno.ENOSPC, lambda call, name: ".sst" in name)
+        await trio.sleep(pause_s)
+        for number in range(3):
+            maps.move(number, [node_id(1)])
         for _ in range(5):
             await follow(servers, maps)
-        servers[1].files.rename("away", name)
-        servers.kill(1)
-        await servers.start(1)
-        for _ in range(5):
+        files.on_call = None
+        for _ in range(10):
             await follow(servers, maps)
         assert set(await servers.connect(1).pipeline(*[f"GET {key}" for key in MANY])) == {"value"}
         assert all(part.voters == (node_id(1),) for part in maps.newest.partitions.values())
