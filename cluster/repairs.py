@@ -118,7 +118,7 @@ class Repairs:
             if lost & group.slots and not is_known:
                 self._mark(group, "cannot be read completely")
         if lost:
-            repair_copies(self._state)  # the leaders must know it before these copies are in sync
+            repair_copies(self._state)  # announces the damage before these copies are in sync
 
     def _count_again(self) -> None:
         """Starts a recount, as after a split, as soon as this node leads with an intact copy."""

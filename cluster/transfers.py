@@ -504,10 +504,11 @@ class Transfers:
         return tuple([span for group in copies for span in group.log.slots])
 
     def _is_repairable(self, group: Group) -> bool:
-        # The damage must be announced first. Otherwise two voters could rely on each other.
-        state = self._state
-        links = [state.links[name] for name in group.replicas if name in state.links]
-        intact = [link.peer for link in links if group.number not in link.damaged]
+        # Only a leader is known to have all records. This copy must be marked first, because two
+        # nodes could otherwise rely on each other.
+        state, number = self._state, group.number
+        leaders = [link for link in state.links.values() if number in link.led]
+        intact = [link.peer for link in leaders if number not in link.damaged]
         return group.is_damaged and any(map(state.is_alive, intact))
 
     def _note_installed(self, parts: list[Transfer], damaged: list[Group]) -> None:

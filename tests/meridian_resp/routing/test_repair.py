@@ -15,7 +15,7 @@ from trio.abc import Clock
 
 from cluster.metadata.libraries import INDEXES_PROTOCOL
 from meridian_resp.server.http_wiring import health
-from storage.keys import metadata_key
+from storage.keys import metadata_key, slot_of
 from storage.records import encode_string, encode_tombstone
 from storage.sstable.metadata import TableMetadata
 from tests.harness.failing_files import FailWhile
@@ -342,41 +342,70 @@ async def test_the_space_of_a_dropped_copy_is_freed_after_a_repair(autojump_cloc
         assert records(servers, 1) < 0.75 * len(MANY)
 
 
-@pytest.mark.parametrize("owners", [(1,), (1, 2)])
+async def move(servers: JoinedServers, maps: Maps, targets: dict[int, tuple[int, ...]]) -> None:
+    for partition, numbers in targets.items():
+        maps.move(partition, map(node_id, numbers))
+    for _ in range(8):
+        await follow(servers, maps)
+
+
+async def write_table(autojump_clock: Clock, servers: JoinedServers, keys: list[str]) -> None:
+    await servers.ask(min(servers.running), *[f"SET {key} value" for key in keys])
+    await trio.sleep(1)
+    for number in servers.running:
+        await servers.ask(number, "SAVE")
+
+
+def kill_and_rename(servers: JoinedServers, number: int, old: str, new: str) -> None:
+    files = servers[number].files
+    for name in files.names():
+        if name.endswith(old):
+            files.rename(name, name.removesuffix(old) + new)
+    servers.kill(number)
+
+
+@pytest.mark.parametrize("voters", [(1,), (1, 2), (1, 2, 3)])
 @pytest.mark.parametrize("pause_s", [0, 10])
 async def test_a_move_does_not_replace_the_last_tables_of_another_partition(
-    autojump_clock: Clock, owners: tuple[int, ...], pause_s: int
+    autojump_clock: Clock, voters: tuple[int, ...], pause_s: int
 ) -> None:
-    """The table is missing on all owners for a while. The pause lets them announce the damage."""
-    async with joined(partitions=3) as servers:
-        maps, names = Maps.starting_with(servers.map), {}
-
-        async def restart(renamed: dict[int, tuple[str, str]]) -> None:
-            for number in owners:
-                servers[number].files.rename(*renamed[number])
-                servers.kill(number)
-            for number in owners:
-                await servers.start(number)
-
-        async def move(targets: dict[int, tuple[int, ...]]) -> None:
-            for partition, numbers in targets.items():
-                maps.move(partition, map(node_id, numbers))
-            for _ in range(8):
-                await follow(servers, maps)
-
-        await move({0: owners, 1: (3,), 2: owners})
-        await servers.ask(1, *[f"SET {key} value" for key in MANY])
-        await trio.sleep(1)
+    """Servers 1 and 2 lack their tables for a while, and server 3 has missed the writes."""
+    owners, keys = voters[:2], [key for key in MANY if not 5461 <= slot_of(key.encode()) < 10922]
+    async with joined(partitions=3, replication_backlog_mb=0) as servers:
+        maps = Maps.starting_with(servers.map)
+        await move(servers, maps, {0: voters, 1: (3,), 2: voters})
+        servers.kill(3)
+        await trio.sleep(4)
+        await write_table(autojump_clock, servers, keys)
         for number in owners:
-            await servers.ask(number, "SAVE")
-            (names[number],) = [name for name in servers[number].files.names() if ".sst" in name]
-        await restart({number: (name, "away") for number, name in names.items()})
+            kill_and_rename(servers, number, ".sst", ".away")
+        for number in (*owners, 3):
+            await servers.start(number)
         await trio.sleep(pause_s)
-        await move({1: owners})
-        await restart({number: ("away", name) for number, name in names.items()})
-        await move({})
-        assert set(await servers.connect(1).pipeline(*[f"GET {key}" for key in MANY])) == {"value"}
-        assert set(maps.newest.partitions[1].voters) == set(map(node_id, owners))
+        await move(servers, maps, {1: voters})
+        for number in owners:
+            kill_and_rename(servers, number, ".away", ".sst")
+        for number in owners:
+            await servers.start(number)
+        await move(servers, maps, {})
+        assert set(await servers.connect(1).pipeline(*[f"GET {key}" for key in keys])) == {"value"}
+        assert set(maps.newest.partitions[1].voters) == set(map(node_id, voters))
+
+
+async def test_a_copy_is_repaired_although_its_other_voters_were_replaced(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(5, partitions=2, replication_backlog_mb=0) as servers:
+        maps = Maps.starting_with(servers.map)
+        await write_table(autojump_clock, servers, MANY)
+        kill_and_rename(servers, 1, ".sst", ".away")
+        await move(servers, maps, {0: (1, 4, 5), 1: (1, 4, 5)})
+        await write_table(autojump_clock, servers, MANY)
+        servers.kill(2)
+        servers.kill(3)
+        await servers.start(1)
+        await move(servers, maps, {})
+        assert not servers[1].engine.statistics().damaged_tables
 
 
 @pytest.mark.parametrize("pause_s", [0, 10])
