@@ -128,12 +128,38 @@ def describe_loss(
         )
     if any(find_catching_up(current, current.partitions[n]).difference(nodes) for n in at_risk):
         lines.append("Restored copies that have not caught up count as missing.")
+    lines += _describe_damage(current, nodes, reports or {})
     lines = lines or ["Every partition has enough copies on other nodes, so no key is lost."]
     lines += _describe_fewer_voters(current, nodes, numbers)
     left = _count_remaining(current, nodes)[home]
     if current.copies and 0 < left < current.replicas:
         lines.append(f"Afterwards, {describe_few_voters(current, home, left)}.")
     return lines
+
+
+def _describe_damage(
+    current: ClusterMap, nodes: Collection[NodeId], reports: Mapping[NodeId, NodeReport]
+) -> list[str]:
+    """Returns a warning if these nodes may have the last intact copies of partitions."""
+    damaged = {
+        (node, copy.number)
+        for node, report in reports.items()
+        if isinstance(report, CopiesReport)
+        for copy in report.held
+        if copy.is_damaged
+    }
+    count = 0
+    for number, partition in current.partitions.items():
+        voters = current.voters_of(partition)
+        left = [(node, number) for node in voters if node not in nodes]
+        count += 0 < len(left) < len(voters) and damaged.issuperset(left)
+    if not count:
+        return []
+    return [
+        f"In {count} of {len(current.partitions)} partitions, all remaining voters have damaged "
+        "copies. Their unreadable keys are lost, unless you restore the files. See "
+        "docs/recovery.md."
+    ]
 
 
 def _describe_fewer_voters(

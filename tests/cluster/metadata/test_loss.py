@@ -21,6 +21,7 @@ from cluster.metadata.commands import (
 )
 from cluster.metadata.loss import describe_loss
 from cluster.metadata.values import ClusterMap, Placements
+from cluster.reports import CopiesReport, CopyReport
 from cluster.versions import PROTOCOL_MAX
 from tests.cluster.metadata.maps import (
     apply,
@@ -93,6 +94,15 @@ def test_the_description_distinguishes_certain_from_possible_loss() -> None:
     assert "no key is lost" in describe_loss(current, [A])[0]
     assert "128 of 128 partitions continue from a minority" in describe_loss(current, [A, B])[0]
     assert "126, 127 (slots 0-16383)" in describe_loss(current, [A, B, C])[0]
+
+
+def test_the_description_warns_if_only_damaged_copies_remain() -> None:
+    current = first_map(3)
+    copy = CopyReport(current.partitions[0].slots, 0, 1, 1, 0, is_damaged=True)
+    report = CopiesReport(held=(copy,))
+    assert "no key is lost" in describe_loss(current, [A], {B: report})[0]
+    (warning, *_) = describe_loss(current, [A], {B: report, C: report})
+    assert "In 1 of 128 partitions, all remaining voters have damaged copies" in warning
 
 
 def test_unknown_and_last_members_are_refused() -> None:
