@@ -289,4 +289,5 @@ def judge(
             equal = tuple([name for name, other in hashes.items() if other == own])
             wrong = damaged + tuple([name for name in hashes if name not in equal])
             return Comparison(equal=equal, wrong=wrong, missing=missing)
-    return Comparison(wrong=damaged, disputed=tuple(hashes), missing=missing)
+    # If no voter is readable, a remote copy has nothing to differ from.
+    return Comparison(wrong=damaged, disputed=tuple(hashes) if votes else (), missing=missing)

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from trio.abc import Clock
 
 from cluster.metadata.libraries import INDEXES_PROTOCOL
+from cluster.repairs import Comparison, judge
+from cluster.replication.messages import Digest
 from meridian_resp.server.http_wiring import health
 from storage.keys import metadata_key, slot_of
 from storage.records import encode_string, encode_tombstone
@@ -137,6 +139,11 @@ async def test_nothing_is_replaced_without_a_majority(autojump_clock: Clock) -> 
         assert await compare(servers) == {"disputed": 2, "missing": 1}
         await trio.sleep(5)
         assert repaired(servers) == [0, 0]
+
+
+def test_an_intact_remote_copy_does_not_differ_from_a_damaged_voter() -> None:
+    digests = {"home": Digest(1, None, is_damaged=True), "far": Digest(1, {0: b"hash"})}
+    assert judge(["home"], digests, ["far"]) == Comparison(wrong=("home",))
 
 
 async def test_copies_are_compared_on_a_schedule(autojump_clock: Clock) -> None:
