@@ -150,15 +150,16 @@ def _describe_damage(
     }
     count = 0
     for number, partition in current.partitions.items():
-        voters = current.voters_of(partition)
-        left = [(node, number) for node in voters if node not in nodes]
-        count += 0 < len(left) < len(voters) and damaged.issuperset(left)
+        voters, remote = current.voters_of(partition), current.remote_of(partition.placements)
+        left = set(voters).difference(nodes) or set(remote).difference(nodes)
+        if left and any(node in nodes for node in (*voters, *remote)):
+            count += all((node, number) in damaged for node in left)
     if not count:
         return []
     return [
-        f"In {count} of {len(current.partitions)} partitions, all remaining voters have damaged "
-        "copies. Their unreadable keys are lost, unless you restore the files. See "
-        "docs/recovery.md."
+        f"In {count} of {len(current.partitions)} partitions, the copies that continue are all "
+        "damaged. Their unreadable keys are lost, unless you restore the files or another "
+        "datacenter keeps an intact copy. See docs/recovery.md."
     ]
 
 

@@ -190,6 +190,9 @@ def test_a_switchover_that_was_taken_back_may_have_left_writes_behind(copied: Cl
     (line,) = describe_loss(copied, OTHERS, {HOME[0]: CopiesReport(held=held)})
     assert line.startswith("1 of 128 partitions may have been switching over")
     assert "no key is lost" in describe_loss(copied, OTHERS, {HOME[0]: CopiesReport()})[0]
+    number, partition = next(iter(copied.partitions.items()))
+    damaged = CopiesReport(held=(CopyReport(partition.slots, number, 1, 1, 0, is_damaged=True),))
+    assert "all damaged" in describe_loss(copied, OTHERS, dict.fromkeys(HOME, damaged))[0]
 
 
 def test_partitions_fail_over_with_the_target_of_a_switchover_until_they_have_reported(

@@ -102,7 +102,7 @@ def test_the_description_warns_if_only_damaged_copies_remain() -> None:
     report = CopiesReport(held=(copy,))
     assert "no key is lost" in describe_loss(current, [A], {B: report})[0]
     (warning, *_) = describe_loss(current, [A], {B: report, C: report})
-    assert "In 1 of 128 partitions, all remaining voters have damaged copies" in warning
+    assert "In 1 of 128 partitions, the copies that continue are all damaged" in warning
 
 
 def test_unknown_and_last_members_are_refused() -> None:
