@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import errno
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
 _DAMAGED_DIRECTORY = "damaged"
+_NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS)
 
 DELETE_OLDER = "delete-older"
 KEEP_OLDER = "keep-older"
@@ -138,8 +139,7 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
                 f"{text}. No record was changed. Restore the file, or repeat the command with "
                 f"--accept-loss {DELETE_OLDER} or --accept-loss {KEEP_OLDER}"
             )
-        kept = _keep(directory, name)
-        text += f". The damaged file is kept as {kept}; remove it later" if kept else ""
+        text += _keep(directory, name)
         found_line = Line(text, {"file": name, "lost": loss.records, "doubtful": doubtful})
         announce_loss(engine.store, older if keep_doubtful else {})
         await engine.sync()
@@ -156,19 +156,28 @@ async def _repair(directory: str, number: int, options: argparse.Namespace) -> l
 
 
 def _keep(directory: str, name: str) -> str:
-    """Links a table into a subdirectory, because its errors may be temporary. Returns the path.
+    """Links a table into a subdirectory, because its errors may be temporary.
 
-    The path is empty if the table is missing or cannot be linked. The repair goes on without it.
+    Returns a sentence to append to the report; empty if the table is missing.
     """
     files = OsFileSystem(directory)
-    with suppress(OSError):
-        if files.exists(name):
-            kept = files.subdirectory(_DAMAGED_DIRECTORY)
-            if not kept.exists(name):  # an interrupted repair has linked it
-                files.link(name, kept)
-            kept.sync_dir()
-            return os.path.join(kept.directory, name)
-    return ""
+    if not files.exists(name):
+        return ""
+    path = os.path.join(directory, _DAMAGED_DIRECTORY, name)
+    try:
+        kept = files.subdirectory(_DAMAGED_DIRECTORY)
+        # An interrupted repair may have linked it.
+        if not (kept.exists(name) and os.path.samefile(os.path.join(directory, name), path)):
+            files.link(name, kept)
+        kept.sync_dir()
+    except OSError as error:
+        if error.errno in _NO_LINKS:
+            return f". The damaged file is not kept: it cannot be linked ({error.strerror})"
+        raise Failure(
+            f"{name} cannot be kept as {path} ({error.strerror}). No record was changed. Remove "
+            "the cause, and repeat the command"
+        ) from error
+    return f". The damaged file is kept as {path}; remove it later"
 
 
 def _slot(key: bytes) -> int:

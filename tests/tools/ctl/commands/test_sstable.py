@@ -162,7 +162,13 @@ def test_a_repair_keeps_the_damaged_file(
     newest = max(tmp_path.glob("*.sst"))
     damage(newest, 10)
     content, kept = newest.read_bytes(), tmp_path / "damaged" / newest.name
-    assert main(["sstable", "repair", "--accept-loss", "keep-older", str(newest)]) == 0
+    command = ["sstable", "repair", "--accept-loss", "keep-older", str(newest)]
+    kept.parent.mkdir()
+    kept.write_bytes(b"from another history")
+    assert main(command) == 1
+    assert "cannot be kept" in capsys.readouterr().err and newest.exists()
+    kept.unlink()
+    assert main(command) == 0
     assert f"kept as {kept}" in capsys.readouterr().out
     assert not newest.exists() and kept.read_bytes() == content
     assert main(["verify", str(tmp_path)]) == 0
