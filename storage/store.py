@@ -271,9 +271,9 @@ class Store:
         return end
 
     def check_room(self, length: int) -> None:
-        """Raises BatchTooLargeError if a batch of this length could be logged but not flushed.
+        """Raises BatchTooLargeError if such a batch does not fit into both the log and a table.
 
-        Such a batch would stop all writes, because its segment stays until it is in a table. The
+        It could stop all writes, because its segment stays until it is in a table. The
         reserve of the disk has room for batches up to a quarter of its size (disk_space.py).
         """
         if not 0 < self.options.disk_reserve_mb * MEGABYTE // 4 < length:
