@@ -13,6 +13,7 @@ When more than `wal_archive_backlog_mb` are waiting, the oldest segment is remov
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import re
 import time
@@ -175,7 +176,12 @@ class FlushedSegments:
         file = archive.create(temporary)
         try:
             for start in range(0, size, _CHUNK_BYTES):
-                file.append(compressor.compress(self._files.read(name, start, _CHUNK_BYTES)))
+                chunk = self._files.read(name, start, _CHUNK_BYTES)
+                # The segment is removed next. Checking each record would take the GIL from the
+                # reactor for too long, but a second read also shows a temporary error.
+                if chunk != self._files.read(name, start, _CHUNK_BYTES):
+                    raise OSError(errno.EIO, "two reads returned different bytes", name)
+                file.append(compressor.compress(chunk))
             file.append(compressor.flush())
             file.sync()
         finally:

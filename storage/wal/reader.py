@@ -76,6 +76,10 @@ class SegmentReader:
         """Returns the bytes between the header and a log offset that the iteration has passed."""
         return bytes(self._data[HEADER_BYTES : self._position_of(end_offset)])
 
+    def bytes_from(self, position: int) -> bytes:
+        """Returns the bytes from a file position to the end of the records read so far."""
+        return bytes(self._data[position : self.end_position])
+
     def payloads(self) -> Iterator[bytes]:
         """Yields the payload of each valid record in order, then sets the attributes."""
         position = self.end_position

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from storage.files import File, FileSystem
     from storage.wal.log_state import LogState
 
-_WRITE_BYTES = 1 << 20
+_READ_BYTES = 1 << 20
 
 
 @define
@@ -50,6 +50,8 @@ class RecoveredSegment:
         end_position: file position after the last valid record.
         end_offset: log offset after the last valid record.
         memtable: its effects; of log entries, only those that are committed.
+        doubtful: the checked bytes before `end_position` that are not known to be durable. Empty
+            once they are.
         groups: manifest values of the groups that changed. Those of the last segment are still to
             be taken from `GroupLogs`.
     """
@@ -58,6 +60,7 @@ class RecoveredSegment:
     end_position: int
     end_offset: int
     memtable: Memtable
+    doubtful: bytes = b""
     groups: Mapping[str, bytes] = Factory(dict)
 
 
@@ -227,9 +230,7 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
         recovered.batches += batches
         if batches:
             recovered.start_ids[segment.end_offset] = start_id
-        found.append(
-            RecoveredSegment(segment.header, segment.end_position, segment.end_offset, memtable)
-        )
+        found.append(_keep(segment, memtable, reader.durable_offset))
         recovered.last_number = segment.header.number
         recovered.end_offset = segment.end_offset
     for kept in found:
@@ -321,12 +322,12 @@ def _holds_bytes(files: SegmentFiles, name: str) -> bool:
     That is enough, since records are written in order. Reading all of a spare segment would slow
     down every start.
     """
-    head = files.read(name, HEADER_BYTES, _WRITE_BYTES)
+    head = files.read(name, HEADER_BYTES, _READ_BYTES)
     return head != bytes(len(head))
 
 
 def _is_zero_from(file: File, position: int) -> bool:
-    while chunk := file.read_at(position, _WRITE_BYTES):
+    while chunk := file.read_at(position, _READ_BYTES):
         if chunk != bytes(len(chunk)):
             return False
         position += len(chunk)
@@ -345,7 +346,9 @@ def _settle(
         name = segment_name(kept.header.number)
         file = files.open_append(name)
         try:
-            _write_again(file, _doubtful_from(kept, recovered), kept.end_position)
+            if kept.doubtful:
+                file.write_at(kept.end_position - len(kept.doubtful), kept.doubtful)
+                kept.doubtful = b""
             if is_cut and kept is recovered.segments[-1]:
                 file.truncate(kept.end_position)
             file.sync()
@@ -356,12 +359,9 @@ def _settle(
     files.sync_dir()
 
 
-def _doubtful_from(kept: RecoveredSegment, recovered: RecoveredLog) -> int:
-    """Returns the position in a segment from which records are not known to be durable."""
-    known = recovered.durable_offset - kept.header.base_offset
-    return HEADER_BYTES + known if known > 0 else 0
-
-
-def _write_again(file: File, start: int, end: int) -> None:
-    for position in range(start, end, _WRITE_BYTES):
-        file.write_at(position, file.read_at(position, min(_WRITE_BYTES, end - position)))
+def _keep(segment: SegmentReader, memtable: Memtable, durable_offset: int) -> RecoveredSegment:
+    known = durable_offset - segment.header.base_offset
+    doubtful = segment.bytes_from(HEADER_BYTES + known if known > 0 else 0)
+    return RecoveredSegment(
+        segment.header, segment.end_position, segment.end_offset, memtable, doubtful
+    )

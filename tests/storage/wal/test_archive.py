@@ -68,6 +68,18 @@ async def test_flushed_segments_are_archived_and_removed() -> None:
     assert gzip.decompress(packed) == b"\x02" * MEGABYTE
 
 
+async def test_a_read_that_returns_wrong_bytes_once_is_not_archived(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    directory = Directory(1)
+    read, wrong = directory.files.read, [bytes(MEGABYTE)]
+    monkeypatch.setattr(directory.files, "read", lambda *at: wrong.pop() if wrong else read(*at))
+    assert not await directory.flushed.step()
+    assert await directory.flushed.step()
+    (name,) = directory.archive.names()
+    assert gzip.decompress(directory.archive.read(name)) == b"\x01" * MEGABYTE
+
+
 async def test_without_an_archive_flushed_segments_are_removed() -> None:
     directory = Directory(2, is_archived=False)
     assert await directory.flushed.step()

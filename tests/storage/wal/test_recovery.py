@@ -18,7 +18,7 @@ from storage.wal.log_state import ListedSegment, LogState
 from storage.wal.reader import SegmentReader
 from storage.wal.recovery import RecoveredLog, recover_log, reopen_last
 from storage.wal.writer import SegmentWriter
-from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
+from tests.harness.crashable_files import CrashableFile, CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
 
@@ -266,6 +266,17 @@ def test_recovery_writes_records_again_whose_sync_had_failed() -> None:
     writer.file.sync()
     after = restarted.crash_clone(Random(1), "dropped")
     assert found(recover_log(after, log.state)) == [1, 2, 3]
+
+
+def test_recovery_writes_back_only_bytes_that_it_has_checked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = Log()
+    log.segment(1, [1, 2])
+    with monkeypatch.context() as patch:
+        patch.setattr(CrashableFile, "read_at", lambda file, position, length: bytes(length))
+        assert found(log.recover()) == [1, 2]
+    assert found(log.recover()) == [1, 2]
 
 
 def test_a_segment_with_a_torn_header_counts_as_never_started() -> None:
