@@ -3,7 +3,7 @@
 The leader and its followers hash their records at the same index of the log. A copy that differs
 from the majority is marked as damaged. The replication core then moves the leadership away from
 that copy, and transfers.py replaces the copy with a snapshot. Damage that a read or a compaction
-has found needs no comparison.
+has found needs no comparison. A group is also compared before it shrinks to one copy.
 
 The majority can be wrong, if its nodes were restored from older copies. So a copy that differs
 although it can be read is saved before it is replaced (safety_copies.py).
@@ -42,6 +42,7 @@ logger = logging.getLogger(__name__)
 
 _CHECK_S: Final = 2.0
 _ANSWER_S: Final = 3600.0
+_AFTER_FAILURE_S: Final = 10.0
 #: Limit for concurrent digests and comparisons that other nodes have requested.
 _TASKS_MAX: Final = 128
 _SLOTS_SHOWN: Final = 8
@@ -83,6 +84,8 @@ class Repairs:
         self._tasks = 0
         #: Groups in which a copy has differed. Its writes may have made the counts of keys wrong.
         self._miscounted: set[int] = set()
+        #: Groups whose waiting move has been logged.
+        self._waiting: set[Group] = set()
 
     async def run(self) -> None:
         """Looks for damage, and compares on the schedule, until cancelled."""
@@ -93,10 +96,12 @@ class Repairs:
         # A pending move must not rely on a copy whose table could not be opened at the start.
         await self._find_damage()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._verify_last_copies)
             while True:
                 await trio.sleep(_CHECK_S)
                 await self._find_damage()
                 self._count_again()
+                self._report_waiting_moves()
                 interval_s = self._interval_s()
                 led = [group for group in state.copies.values() if group.first and interval_s]
                 left = {
@@ -119,6 +124,34 @@ class Repairs:
                 self._mark(group, "cannot be read completely")
         if lost:
             repair_copies(self._state)  # announces the damage before these copies are in sync
+
+    async def _verify_last_copies(self) -> None:
+        """Lets a group shrink to one copy once a comparison has read that copy."""
+        state = self._state
+        while True:
+            pause_s = _CHECK_S
+            for group, name in list(state.unverified.items()):
+                term, comparison = group.term, await self._compare_here(group.number)
+                del state.unverified[group]
+                # Without a majority, the operator's choice decides which copy is right.
+                if name in comparison.equal + comparison.disputed:
+                    if group.is_serving and group.term == term:
+                        state.verified[group] = name
+                        state.review()
+                        self._request_tick()
+                elif name in comparison.missing:
+                    text = "Partition %d keeps its other copies until the one on %s can be read"
+                    logger.warning(text, group.number, name)
+                    pause_s = _AFTER_FAILURE_S
+            await trio.sleep(pause_s)
+
+    def _report_waiting_moves(self) -> None:
+        waiting = [group for group in self._state.copies.values() if group.awaits_repair]
+        for group in waiting:
+            if group not in self._waiting:
+                text = "The move of partition %d waits for a repair: it would leave no intact copy"
+                logger.warning(text, group.number)
+        self._waiting = set(waiting)
 
     def _count_again(self) -> None:
         """Starts a recount, as after a split, as soon as this node leads with an intact copy."""

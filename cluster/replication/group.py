@@ -122,6 +122,8 @@ class Group:
     """This tick is committed only when a majority has fsynced it; 0 if there is none."""
     successor: Link | None = None
     """The target of a running leadership transfer. No command may run meanwhile."""
+    awaits_repair: bool = False
+    """A change of voters waits, because it would leave only damaged copies."""
 
     def __attrs_post_init__(self) -> None:
         self.use_log(self.log, has_copy=False)

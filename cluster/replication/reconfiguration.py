@@ -62,6 +62,7 @@ def reconfigure(state: NodeState, layout: Layout, group: Group) -> None:
 
 
 def _follow_map(state: NodeState, layout: Layout, group: Group) -> None:
+    verified, group.awaits_repair = state.verified.pop(group, None), False
     slots = layout.partitions[group.number].slots
     if slots != group.slots:
         if slots & group.slots == slots:  # otherwise the map is older than the log
@@ -78,7 +79,12 @@ def _follow_map(state: NodeState, layout: Layout, group: Group) -> None:
     if group.is_damaged:
         damaged.add(state.name)
     if damaged.issuperset(ready.intersection(wanted)):
-        state.review(state.options.retry_s)  # the leaving voters may have the last intact copies
+        group.awaits_repair = True  # the leaving voters may have the last intact copies
+        state.review(state.options.retry_s)
+    elif len(wanted) == 1 and wanted[0] in voters and verified != wanted[0]:
+        # A bad block is known only after a read. No snapshot has read this copy.
+        state.unverified[group] = wanted[0]
+        state.review(state.options.retry_s)
     else:
         _change(state, group, wanted, voters)
 

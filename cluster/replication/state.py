@@ -127,6 +127,10 @@ class NodeState:
     """By group: the configuration that was last reported, and when."""
     corrections: dict[Group, KeyCounts] = attrs.field(factory=dict)
     """Differences between exact and estimated key counts."""
+    unverified: dict[Group, str] = attrs.field(factory=dict)
+    """Groups that shrink to one copy, with its node. A comparison must read that copy first."""
+    verified: dict[Group, str] = attrs.field(factory=dict)
+    """The entries of `unverified` whose copy was intact. The next review uses them."""
     dropping: dict[int, int] = attrs.field(factory=dict)
     """Groups to remove from the store, each with the number of the save that it waits for."""
     held_drops: set[int] = attrs.field(factory=set)
@@ -423,6 +427,8 @@ class NodeState:
                 self.drop_link(group, link)
             group.ends, group.first, group.fsync_tick = [], 0, 0
             self.corrections.pop(group, None)
+            self.verified.pop(group, None)
+            group.awaits_repair = False
             self.end_hand_over(group)
             self.uncommitted.pop(group, None)
             self.elected.pop(group, None)

@@ -439,3 +439,40 @@ async def test_the_intact_voters_do_not_leave_before_a_repair(
             await follow(servers, maps)
         assert set(await servers.connect(1).pipeline(*[f"GET {key}" for key in MANY])) == {"value"}
         assert all(part.voters == (node_id(1),) for part in maps.newest.partitions.values())
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+@pytest.mark.parametrize("fault", ["bad block", "different"])
+async def test_a_copy_is_verified_before_it_becomes_the_only_one(
+    autojump_clock: Clock, leader: int, fault: str
+) -> None:
+    """No read has found the fault of server 1."""
+    async with joined() as servers:
+        maps = Maps.starting_with(servers.map)
+        await move(servers, maps, {1: (leader, 3 - leader, 3)})
+        if fault == "bad block":
+            await damage_block(autojump_clock, servers)
+        else:
+            await servers.ask(1, f"SET {A} {'x' * 3000}")
+            await trio.sleep(1)
+            corrupt(servers, 1, encode_tombstone(1))
+        await move(servers, maps, {1: (1,)})
+        await move(servers, maps, {})
+        assert maps.newest.partitions[1].voters == (node_id(1),)
+        assert repaired(servers)[0]
+        assert await servers.ask(1, f"GET {A}") == "x" * 3000
+
+
+async def test_a_move_that_waits_for_a_repair_says_so(
+    autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with joined(partitions=1) as servers:
+        maps = Maps.starting_with(servers.map)
+        await move(servers, maps, {0: (1, 2)})
+        await write_table(autojump_clock, servers, MANY)
+        for number in (1, 2):
+            kill_and_rename(servers, number, ".sst", ".away")
+        for number in (1, 2):
+            await servers.start(number)
+        await move(servers, maps, {0: (1,)})
+        assert caplog.text.count("The move of partition 0 waits for a repair") == 1

@@ -226,6 +226,10 @@ class Process:
         if state.held_drops:  # the safety copy is not simulated
             state.held_drops.clear()
             state.review()
+        if state.unverified:  # neither is the comparison
+            state.verified |= {g: name for g, name in state.unverified.items() if g.is_serving}
+            state.unverified.clear()
+            state.review()
         for need in copies.find_needs(state) if state.needing else ():
             self.jobs.setdefault(("copy", need.group.number), self._copy(need, processes))
         for number, group in state.copies.items():
