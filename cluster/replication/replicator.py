@@ -285,6 +285,17 @@ class Replicator:
             self.state.is_clean = is_clean
             self.state.unsaved |= dict.fromkeys(self.state.groups.values())
 
+    def set_fsync_failed(self, has_failed: bool) -> None:
+        """Sets whether the log has records whose fsync failed, and that are not written again.
+
+        A restart in that state counts as a power failure.
+        """
+        state = self.state
+        if has_failed != state.has_failed_fsync:
+            state.has_failed_fsync = has_failed
+            if not state.is_clean:
+                state.unsaved |= dict.fromkeys(state.groups.values())
+
     def set_refusing(self, is_refusing: bool, *, is_short: bool) -> None:
         """Sets whether this node refuses all or some writes, and announces if others should lead.
 
@@ -342,9 +353,11 @@ class Replicator:
             for link in (group.successor, *group.in_sync)
         )
 
-    def clean_records(self) -> list[JournalRecord]:
-        """Return the records to save at a stop, after the last tick and an fsync of the log."""
-        return [self.state.record(group, is_clean=True) for group in self.state.groups.values()]
+    def last_records(self) -> list[JournalRecord]:
+        """Returns the records to save at a stop, after the last tick and an attempt to fsync."""
+        state = self.state
+        is_clean = state.is_clean or not state.has_failed_fsync
+        return [state.record(group, is_clean=is_clean) for group in state.groups.values()]
 
     # Peers.
 

@@ -66,6 +66,8 @@ class NodeState:
     layout: Layout | None = None
     is_clean: bool = False
     """Only fsynced entries are acknowledged, so all of them survive a power loss."""
+    has_failed_fsync: bool = False
+    """The kernel may drop acknowledged entries, so they may not even survive the process."""
     timers_at: float = float("-inf")
     tick: int = 1
     """Number of the tick that is running."""
@@ -278,11 +280,12 @@ class NodeState:
 
     def record(self, group: Group, *, is_clean: bool) -> JournalRecord:
         assert self.layout is not None
+        boot = CLEAN if is_clean else RECOVERING if self.has_failed_fsync else self.boot
         return JournalRecord(
             group.number,
             group.term,
             group.vote,
-            RECOVERING if group.is_recovering else CLEAN if is_clean else self.boot,
+            RECOVERING if group.is_recovering else boot,
             self.layout.cluster,
             group.floor,
             self.layout.set_backs,

@@ -314,6 +314,7 @@ class Replicas:
         """Gives up leaderships while the engine refuses writes, even if no append has failed."""
         shortage = self._engine.space.shortage
         is_refusing = self._engine.refusal is not None or bool(shortage and shortage.is_acute)
+        self.core.set_fsync_failed(self._engine.store.log.sync_failed)
         self.core.set_refusing(is_refusing, is_short=shortage is not None)
 
     def serves(self, partition: MapPartition) -> bool:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.session import Session
     from storage.engine import Engine
+from storage.errors import StorageError
 
 logger = logging.getLogger(__name__)
 
@@ -370,7 +371,7 @@ class ClusterServing:
                 await trio.sleep(_CHECK_S)  # requests that are on their way here get a refusal
 
     async def save_clean_stop(self, engine: Engine) -> None:
-        """Records a clean shutdown, in which no acknowledged write was lost.
+        """Records a clean shutdown, or that acknowledged writes may be lost.
 
         Must be called after the last tick.
 
@@ -378,13 +379,21 @@ class ClusterServing:
             StorageError: the log cannot be fsynced.
         """
         self._is_stopped = True
-        records = self.replicas.core.clean_records()
-        if records:
+        if not self.replicas.core.state.groups:
+            return
+        try:
             await engine.sync()
-            is_saved = trio.Event()
-            self._port.save_groups(records, is_saved.set)
-            with trio.move_on_after(_RESIGN_S):
-                await is_saved.wait()
+        except StorageError:
+            await self._save_last_records(has_failed=True)
+            raise
+        await self._save_last_records(has_failed=False)
+
+    async def _save_last_records(self, *, has_failed: bool) -> None:
+        core, is_saved = self.replicas.core, trio.Event()
+        core.set_fsync_failed(has_failed)
+        self._port.save_groups(core.last_records(), is_saved.set)
+        with trio.move_on_after(_RESIGN_S):
+            await is_saved.wait()
 
     # --- DataHandler ---
 

@@ -28,7 +28,7 @@ def start(*, is_always: bool, spare: str = "") -> Script:
 
 def save_clean_stop(process: Process) -> None:
     process.disk.synced = len(process.disk.records)
-    process.disk.journal |= {r.group: r for r in process.core.clean_records()}
+    process.disk.journal |= {r.group: r for r in process.core.last_records()}
 
 
 @pytest.mark.parametrize("is_always", [False, True])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from random import Random
 
 import pytest
 import trio
@@ -13,6 +14,7 @@ from trio.abc import Clock
 from cluster.metadata.restores import placeholders
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.routing.replicas import LEADERSHIP_LOST
+from storage.errors import StorageError
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import client_port, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
@@ -224,6 +226,51 @@ async def test_one_machine_loses_power(autojump_clock: Clock) -> None:
         assert (await servers.ask(2, f"GET {A}")).startswith("NOQUORUM")
         await servers.start(1)
         await servers.settle()
+        assert await servers.ask(2, f"GET {A}") == "1"
+
+
+@pytest.mark.parametrize(
+    "policy", [AppendFsync.EVERYSEC, AppendFsync.NO], ids=["killed", "stopped"]
+)
+async def test_a_restart_after_a_failed_fsync_counts_as_a_power_failure(
+    autojump_clock: Clock, policy: AppendFsync
+) -> None:
+    """The kernel drops the pages that it could not write, and the boot id stays the same."""
+    async with joined(appendfsync=policy) as servers:
+        servers.kill(3)
+        await trio.sleep(3)
+        server = servers[2]
+        server.files.on_call = FailWhile(errno.EIO, lambda call, name: call == "sync")
+        assert await servers.ask(1, f"SET {A} 1") == "OK"
+        servers.kill(1)
+        await trio.sleep(3)
+        if policy is AppendFsync.NO:
+            with pytest.raises(StorageError):
+                await servers.stop(2)
+        _, records, boot = servers.back_up(2)
+        files = server.files.crash_clone(Random(0), "dropped")
+        servers.kill(2)
+        servers.restore(2, (files, records, boot))
+        for number in (2, 3):
+            await servers.start(number)
+        assert str(await servers.ask(2, f"GET {A}")).startswith("NOQUORUM")
+        await servers.start(1)
+        await servers.settle()
+        assert await servers.ask(2, f"GET {A}") == "1"
+
+
+async def test_a_failed_fsync_is_forgotten_once_the_log_is_written_again(
+    autojump_clock: Clock,
+) -> None:
+    async with joined() as servers:
+        servers[2].files.on_call = FailWhile(errno.EIO, lambda call, name: call == "sync")
+        assert await servers.ask(1, f"SET {A} 1") == "OK"
+        await trio.sleep(3)
+        servers[2].files.on_call = None
+        await trio.sleep(5)
+        servers.kill(2)
+        servers.kill(1)
+        await servers.start(2)
         assert await servers.ask(2, f"GET {A}") == "1"
 
 
