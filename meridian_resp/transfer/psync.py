@@ -16,6 +16,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, Final
@@ -23,10 +24,12 @@ from typing import BinaryIO, Final
 import attrs
 
 from meridian_resp.protocol.replies import bulks
+from storage.codec import checksum
 
 _RECEIVE_BYTES: Final = 256 << 10
 _LINE_BYTES_MAX: Final = 4096
 _ACKNOWLEDGE_S: Final = 1.0
+_READS_MAX: Final = 2
 #: An empty backlog gives its disk space back if it has used more than this.
 _KEPT_BYTES_MAX: Final = 16 << 20
 _FULL_RESYNC: Final = re.compile(rb"\+FULLRESYNC (\w{40}) (\d{1,18})")
@@ -218,6 +221,8 @@ class Backlog:
         self._failure = ""
         #: The offset of the next byte to take, and one that is at the start of the file.
         self._taken = self._origin = source.offset
+        #: The length and the checksum of each piece that `take` has not returned yet.
+        self._pieces: deque[tuple[int, int]] = deque()
         self.received = source.offset
         self.applied = 0
 
@@ -247,21 +252,31 @@ class Backlog:
         """Returns the next bytes, or none after the timeout.
 
         Raises:
-            LinkError: the stream has ended, and all its bytes were taken.
+            LinkError: the stream has ended, and all its bytes were taken. Or the file is damaged.
         """
         with self._changed:
             self._changed.wait_for(lambda: self.received > self._taken or self._failure, timeout_s)
             if self.received == self._taken and self._failure:
                 raise LinkError(self._failure)
+            if not self._pieces:
+                return b""
             at = (self._taken - self._origin) % self._bytes_max
-            length = min(self.received - self._taken, self._bytes_max - at, _RECEIVE_BYTES)
-            data = os.pread(self._descriptor, length, at)
+            data = self._read(at, *self._pieces[0])
+            self._pieces.popleft()
             self._taken += len(data)
             if self._taken == self.received:
                 self._origin = self._taken  # so that the file stays small
                 if at > _KEPT_BYTES_MAX:
                     os.ftruncate(self._descriptor, 0)
             return data
+
+    def _read(self, at: int, length: int, expected: int) -> bytes:
+        """The stream has no checksums of its own, so a wrong byte would be applied unnoticed."""
+        for _ in range(_READS_MAX):
+            data = os.pread(self._descriptor, length, at)
+            if len(data) == length and checksum(data) == expected:
+                return data
+        raise LinkError("the temporary file for commands is damaged. Check the disk")
 
     def _run(self) -> None:
         try:
@@ -296,7 +311,13 @@ class Backlog:
                 )
             while data:
                 at = (self.received - self._origin) % self._bytes_max
-                written = os.pwrite(self._descriptor, data[: self._bytes_max - at], at)
+                has_room = at > 0 and bool(self._pieces) and self._pieces[-1][0] < _RECEIVE_BYTES
+                length, running = self._pieces[-1] if has_room else (0, 0)
+                room = min(self._bytes_max - at, _RECEIVE_BYTES - length)
+                written = os.pwrite(self._descriptor, data[:room], at)
+                if has_room:
+                    self._pieces.pop()
+                self._pieces.append((length + written, checksum(data[:written], running)))
                 self.received, data = self.received + written, data[written:]
             self._changed.notify()
 

@@ -703,6 +703,17 @@ def test_the_backlog_wraps_around_and_has_a_limit(tmp_path: Path) -> None:
                 ring.take(10)
 
 
+def test_the_backlog_returns_no_damaged_commands(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener, (tmp_path / "f").open("w+b") as file:
+        source = Source(parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}"), "Redis")
+        with closing(source), listener.accept()[0] as peer, Backlog(source, file, 99, "") as ring:
+            peer.sendall(b"SET k 1")
+            wait_until(lambda: ring.received == 7, 10, "the bytes arrive")
+            os.pwrite(file.fileno(), b"0", 6)
+            with pytest.raises(LinkError, match="damaged"):
+                ring.take(0)
+
+
 def test_a_backlog_without_a_thread_fails_and_keeps_no_descriptor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
