@@ -27,6 +27,7 @@ from meridian_resp.transfer.payloads import (
     crc64,
     is_type_of_version,
 )
+from storage.codec import checksum as crc32c
 
 EXPIRING_FIELDS: Final = frozenset(
     {RdbType.EXPIRING_HASH_OF_VALKEY, RdbType.EXPIRING_HASH, RdbType.EXPIRING_HASH_LISTPACK}
@@ -400,15 +401,17 @@ class RdbWriter:
         self._file = file
         self._database: int | None = None
         self.version = RDB_VERSION
+        #: The checksum of the bytes after the header.
+        self._written = 0
         file.write(bytes(_HEADER_BYTES))
 
     def add_libraries(self, payload: bytes) -> None:
         """Adds the result of FUNCTION DUMP. Raises RdbError if it is damaged."""
-        self._file.write(self._body(payload))
+        self._write(self._body(payload))
 
     def add(self, key: Key) -> None:
         """Raises RdbError if the payload is damaged."""
-        body, write = self._body(key.payload), self._file.write
+        body, write = self._body(key.payload), self._write
         if key.database != self._database:
             self._database = key.database
             write(_Opcode.DATABASE.to_bytes(1) + encode_length(key.database))
@@ -418,15 +421,25 @@ class RdbWriter:
         write(body[1:])
 
     def finish(self) -> None:
-        """Writes the header, whose version is known only now, and the checksum."""
-        file, checksum = self._file, 0
-        file.write(_Opcode.END.to_bytes(1))
+        """Writes the header, whose version is known only now, and the checksum.
+
+        Raises:
+            RdbError: the file does not return the bytes that were written.
+        """
+        file, header = self._file, b"REDIS%04d" % self.version
+        self._write(_Opcode.END.to_bytes(1))
         file.seek(0)
-        file.write(b"REDIS%04d" % self.version)
-        file.seek(0)
+        file.write(header)
+        checksum, found = crc64()(header, 0), 0
         while data := file.read(_READ_BYTES):
-            checksum = crc64()(data, checksum)
+            checksum, found = crc64()(data, checksum), crc32c(data, found)
+        if found != self._written:
+            raise RdbError("the disk has returned other bytes than were written")
         file.write(checksum.to_bytes(8, "little"))
+
+    def _write(self, data: bytes | memoryview) -> None:
+        self._file.write(data)
+        self._written = crc32c(data, self._written)
 
     def _body(self, payload: bytes) -> memoryview:
         checksum = crc64()(payload[:-8], 0).to_bytes(8, "little")

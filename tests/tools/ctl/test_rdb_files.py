@@ -118,3 +118,12 @@ def test_the_example_of_the_document() -> None:
     assert file.getvalue() == example
     with pytest.raises(RdbError, match="checksum"):
         writer.add(Key(0, b"k", None, b"\1" + key.payload[1:]))
+
+
+def test_the_checksum_is_not_computed_from_damaged_bytes() -> None:
+    file = io.BytesIO()
+    writer = RdbWriter(file)
+    writer.add(*read(file_of(LAST)))
+    file.getbuffer()[-1] ^= 1
+    with pytest.raises(RdbError, match="other bytes"):
+        writer.finish()
