@@ -117,6 +117,8 @@ class ModuleData:
 class RdbReader:
     """Reads a file from its start. Keeps one value in memory, of at most `payload_bytes_max`.
 
+    With an `earlier` reader of the same file, it yields only what that one has read too.
+
     Attributes:
         has_checksum: known at the end. Redis before 2.6 and `rdbchecksum no` write none.
         has_producers: known at the end. A stream has state of `XADD IDMP`, which RESTORE drops.
@@ -125,7 +127,9 @@ class RdbReader:
         indexes: the value of `INDEXES_FIELD`, if the file has it.
     """
 
-    def __init__(self, file: BinaryIO, payload_bytes_max: int) -> None:
+    def __init__(
+        self, file: BinaryIO, payload_bytes_max: int, earlier: RdbReader | None = None
+    ) -> None:
         self.size = file.seek(0, os.SEEK_END)
         file.seek(0)
         self._file = file
@@ -140,6 +144,9 @@ class RdbReader:
         #: The offset of the current value, and its bytes that have left the buffer.
         self._value_start: int | None = None
         self._pieces: list[bytes] = []
+        #: The checksum of each read.
+        self._reads: list[int] = []
+        self._earlier_reads = None if earlier is None else iter(earlier._reads)
 
     @property
     def offset(self) -> int:
@@ -379,7 +386,11 @@ class RdbReader:
         self._checksum = crc64()(done, self._checksum)
         if start is not None and self.offset - start <= self._payload_bytes_max:
             self._pieces.append(done[max(start - self._start, 0) :])
-        self._buffer = self._buffer[self._at :] + self._file.read(max(length, _READ_BYTES))
+        data = self._file.read(max(length, _READ_BYTES))
+        self._reads.append(crc32c(data))
+        if self._earlier_reads is not None and next(self._earlier_reads, None) != self._reads[-1]:
+            raise RdbError("the RDB file has changed since it was checked, or its disk is faulty")
+        self._buffer = self._buffer[self._at :] + data
         self._start, self._at = self.offset, 0
         if len(self._buffer) < length:
             raise RdbError(

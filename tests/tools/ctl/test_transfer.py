@@ -39,9 +39,10 @@ from tests.tools.ctl.transfers import (
     url_of,
 )
 from tools.connection import Connection, Request
-from tools.ctl.output import Failure
+from tools.ctl.output import Failure, Line
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.held_expiry import held, with_held_expiry
+from tools.ctl.transfer.snapshots import Import
 from tools.ctl.transfer.source import parse_url
 
 pytestmark = pytest.mark.skipif(redis_program() is None, reason="redis-server is not installed")
@@ -66,6 +67,22 @@ def test_a_round_trip_through_files(
     with started_redis(back) as server, client_of(server.address.port) as again:
         assert again.execute_command("DEBUG DIGEST") == old.execute_command("DEBUG DIGEST")
         assert contents(again, databases) == expected
+
+
+def test_bytes_that_change_after_the_check_are_not_imported(
+    single: redis.Redis, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another import with --replace would not remove a key with a wrong name."""
+    path, run = tmp_path / "dump.rdb", Import.run
+    path.write_bytes(file_of(*[b"\0\x05k%04d\x01v" % number for number in range(2000)]))
+
+    def run_with_damage(work: Import) -> Iterator[Line]:
+        path.write_bytes(path.read_bytes().replace(b"k0001", b"j0001"))
+        return run(work)
+
+    monkeypatch.setattr(Import, "run", run_with_damage)
+    assert ctl(single, "import", path) == 1
+    assert not single.exists("j0001")
 
 
 def test_keys_that_are_not_imported_are_listed(

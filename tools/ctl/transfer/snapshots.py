@@ -40,6 +40,7 @@ class Import:
         self._file = file
         self._holds_expiry = holds_expiry
         self._ticker = Ticker(server.pace)
+        self._checked: RdbReader | None = None
         self._batch: list[Key] = []
         self._batch_bytes = 0
         self._total = self._keys = self._expired = self._libraries = 0
@@ -48,7 +49,7 @@ class Import:
 
     def check(self) -> Iterator[Line]:
         """Reads the whole file, because its checksum is at the end. Raises RdbError for damage."""
-        reader = RdbReader(self._file, 0)
+        reader = self._checked = RdbReader(self._file, 0)
         notes: set[str] = set()
         for item in reader.items():
             if isinstance(item, Key):
@@ -75,7 +76,7 @@ class Import:
 
     def run(self) -> Iterator[Line]:
         """Sends the contents. Yields a line for each key that is refused, and a summary."""
-        reader = RdbReader(self._file, self._server.payload_bytes_max)
+        reader = RdbReader(self._file, self._server.payload_bytes_max, self._checked)
         for item in reader.items():
             if isinstance(item, Key):
                 yield from self._add(item)
