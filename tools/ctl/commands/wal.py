@@ -180,6 +180,8 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
             number, time_ms = last.segment.header.number, last.time_ms
             text = f"segment {number}: up to {time_text(time_ms)}"
             yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
+        if isinstance(base, OsFileSystem):  # its tables were copied without a check
+            yield from _require_intact(target)
     yield Line(
         f"restored {options.directory}; its last write was at {time_text(time_ms)}\n"
         "A server that starts on it needs a new, empty wal-archive-dir.",
@@ -203,11 +205,15 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
     if not base.exists(CURRENT):
         raise Failure(f"{base.directory} is neither a data directory nor a backup")
     stack.enter_context(base.shared_lock(LOCK))
-    for line in check(base):
-        if not line.data["ok"]:
-            raise Failure(f"{base.directory}: {line.data['damage']}")
-        yield Line(line.text, line.data, is_progress=True)
+    yield from _require_intact(base)
     yield Line("copying the tables", {"event": "copying"}, is_progress=True)
+
+
+def _require_intact(files: OsFileSystem) -> Iterator[Line]:
+    for line in check(files):
+        if not line.data["ok"]:
+            raise Failure(f"{files.directory}: {line.data['damage']}")
+        yield Line(line.text, line.data, is_progress=True)
 
 
 @contextmanager

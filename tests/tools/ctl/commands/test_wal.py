@@ -21,6 +21,7 @@ from storage.filenames import segment_name
 from storage.group_state import GroupState
 from storage.keys import metadata_key
 from storage.options import StorageOptions
+from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
@@ -301,3 +302,30 @@ def test_sigterm_does_not_break_the_event_loop_of_a_restore() -> None:
     finally:
         signal.signal(signal.SIGINT, previous)
     assert steps
+
+
+def test_a_table_that_is_damaged_while_it_is_copied_ends_the_restore(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    data, copy, new = tmp_path / "data", tmp_path / "copy", tmp_path / "new"
+    read = OsFileSystem.read
+    shutil.copytree(make_directory(data), copy)
+    engine, batch = Engine(StorageOptions(str(data), workers=0)), WriteBatch()
+    batch.put(metadata_key(0, b"later"), encode_string(VERSION + 1, b"value"))
+
+    async def write() -> None:
+        async with engine.maintenance():
+            await engine.background_step()
+            engine.store.commit(batch)
+            await engine.sync()
+
+    def read_wrongly(files: OsFileSystem, name: str, offset: int = 0, length: int = -1) -> bytes:
+        found = read(files, name, offset, length)
+        is_wrong = name == TABLE and files.directory == str(copy)
+        return bytes([found[0] ^ 1]) + found[1:] if is_wrong else found
+
+    trio.run(write)
+    monkeypatch.setattr(OsFileSystem, "read", read_wrongly)
+    assert main(["wal", "restore", str(new), "--copy", str(copy), "--log", str(data)]) == 1
+    assert TABLE in capsys.readouterr().err
+    assert not new.exists()
