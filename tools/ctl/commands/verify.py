@@ -24,6 +24,7 @@ from storage.errors import StorageError
 from storage.filenames import LOCK, FileKind, parse_name, table_name
 from storage.group_logs import has_entries
 from storage.manifest.log import ManifestState, read_manifest
+from storage.os_files import path_exists
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import Table
 from storage.wal.log_state import log_state
@@ -87,7 +88,7 @@ def check(files: FileSystem) -> Iterator[Line]:
 
 def check_cluster(directory: str) -> Iterator[Line]:
     path = os.path.join(directory, DIRECTORY_NAME)
-    if not os.path.isdir(path):
+    if not path_exists(path):
         return
     try:
         check_state(open_directory(path))

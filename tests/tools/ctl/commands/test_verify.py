@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from argparse import Namespace
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -81,6 +83,21 @@ def test_the_files_of_a_cluster_node_are_checked(
         path.unlink()
     assert main(["verify", str(tmp_path)]) == 1
     assert f"DAMAGED  cluster/{pattern[:4]}" in capsys.readouterr().out
+
+
+def test_an_unreadable_cluster_directory_is_not_skipped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (make_directory(tmp_path) / "cluster").mkdir()
+    stat = os.stat
+
+    def fail(path: str, **options: Any) -> os.stat_result:
+        if path == str(tmp_path / "cluster"):
+            raise OSError(errno.EIO, "Input/output error")
+        return stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", fail)
+    assert main(["verify", str(tmp_path)]) == 1
 
 
 def test_an_io_error_is_reported_without_a_traceback(
