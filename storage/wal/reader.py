@@ -80,6 +80,10 @@ class SegmentReader:
         """Returns the bytes from a file position to the end of the records read so far."""
         return bytes(self._data[position : self.end_position])
 
+    def is_found_at(self, position: int, data: bytes) -> bool:
+        """Returns whether the reader's copy of the file has these bytes at a position."""
+        return self._data[position : position + len(data)] == data
+
     def payloads(self) -> Iterator[bytes]:
         """Yields the payload of each valid record in order, then sets the attributes."""
         position = self.end_position

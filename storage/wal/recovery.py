@@ -19,6 +19,7 @@ before the result is durable.
 
 from __future__ import annotations
 
+import errno
 from typing import TYPE_CHECKING, Protocol
 
 from attrs import Factory, define
@@ -220,6 +221,7 @@ def recover_log(files: FileSystem, log: LogState, groups: GroupLogs | None = Non
             if is_first:
                 found[-1].groups = groups.take_states()
             batches += 1
+        _confirm_end(files, segment)
         groups.check_replayed(segment.name)
         if not batches and found and groups.is_used:
             # A power failure removed the first record, which repeats the entries that were not
@@ -314,6 +316,22 @@ def _find_segments(files: SegmentFiles, log: LogState) -> list[_Found]:
             base = segment.header.base_offset
             limit = base if limit is None else min(limit, base)
     return found
+
+
+def _confirm_end(files: SegmentFiles, segment: SegmentReader) -> None:
+    """Reads the bytes after the valid records again, because they are about to be dropped.
+
+    Raises:
+        OSError: they differ, so one of the reads was wrong.
+    """
+    position = segment.end_position
+    while piece := files.read(segment.name, position, _READ_BYTES):
+        if not segment.is_found_at(position, piece):
+            reason = "two reads returned different bytes. Check the disk, then start again"
+            raise OSError(errno.EIO, reason, segment.name)
+        if segment.damage is None:
+            return  # a further record would begin in this piece
+        position += len(piece)
 
 
 def _holds_bytes(files: SegmentFiles, name: str) -> bool:

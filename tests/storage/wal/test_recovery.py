@@ -102,6 +102,22 @@ def test_segments_in_order() -> None:
     assert not log.files.exists(segment_name(3))
 
 
+@pytest.mark.parametrize("zeros_after", [0, 30], ids=["early end", "torn record"])
+def test_one_wrong_read_drops_nothing(monkeypatch: pytest.MonkeyPatch, zeros_after: int) -> None:
+    log = Log()
+    log.segment(1, [1, 2, 3])
+    read, wrong = log.files.read, [log.positions[1] + zeros_after]
+
+    def read_wrongly(name: str, offset: int = 0, length: int = -1) -> bytes:
+        data = read(name, offset, length)
+        return data[: wrong.pop()].ljust(len(data), b"\0") if wrong and length < 0 else data
+
+    monkeypatch.setattr(log.files, "read", read_wrongly)
+    with pytest.raises(OSError, match="different bytes"):
+        log.recover()
+    assert found(log.recover()) == [1, 2, 3]
+
+
 def test_torn_end_drops_all_that_follows() -> None:
     log = Log()
     log.segment(1, [1, 2])
