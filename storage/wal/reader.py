@@ -88,41 +88,36 @@ class SegmentReader:
         """Yields the payload of each valid record in order, then sets the attributes."""
         position = self.end_position
         while position < self._stop:
-            length = self._check(position)
-            if length == 0:
+            payload = self._read(position)
+            if not payload:
                 return
-            payload_start = position + RECORD_BYTES
-            payload = bytes(self._data[payload_start : payload_start + length])
-            position = payload_start + length + (-length % ALIGNMENT)
+            position += RECORD_BYTES + len(payload) + (-len(payload) % ALIGNMENT)
             self.end_position = position
             yield payload
 
-    def _check(self, position: int) -> int:
-        """Returns the payload length of a valid record, or 0 at the end; sets `damage`."""
+    def _read(self, position: int) -> bytes:
+        """Returns the payload of a valid record, or nothing at the end; sets `damage`."""
         head = bytes(self._data[position : position + RECORD_BYTES])
         if not head.strip(b"\x00"):
             # If other bytes follow, the first page of a torn record was lost.
-            if self._rest_is_zero(position):
-                return 0
-            self.damage = "zeros where a record should begin, but bytes follow"
-            return 0
-        length = self._valid_length(position)
-        if length is None:
+            if not self._rest_is_zero(position):
+                self.damage = "zeros where a record should begin, but bytes follow"
+            return b""
+        payload = self._valid_payload(head, position)
+        if not payload:
             self.damage = "the record's checksum, length or position does not match"
-            return 0
-        return length
+        return payload
 
-    def _valid_length(self, position: int) -> int | None:
-        data = self._data
-        if position + RECORD_BYTES > self._stop:
-            return None
-        crc, length, stored_position = RECORD.unpack_from(data, position)
-        end = position + RECORD_BYTES + length
-        if stored_position != position or length == 0 or end > self._stop:
-            return None
-        if crc != checksum(bytes(data[position + 4 : end]), self._seed):
-            return None
-        return int(length)
+    def _valid_payload(self, head: bytes, position: int) -> bytes:
+        start = position + RECORD_BYTES
+        if start > self._stop:
+            return b""
+        crc, length, stored_position = RECORD.unpack(head)
+        if stored_position != position or start + length > self._stop:
+            return b""
+        # Verify the copy that is returned: a second access to a map may give other bytes.
+        payload = bytes(self._data[start : start + length])
+        return payload if crc == checksum(payload, checksum(head[4:], self._seed)) else b""
 
     def _rest_is_zero(self, position: int) -> bool:
         step = 1 << 20

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -108,6 +109,30 @@ def test_damage_is_not_flushed():
     with pytest.raises(CorruptionError):
         finish(flush(files, FlushJob("", (SegmentInput(1, limit),), 2, OPTIONS)))
     assert [segment_name(1)] == files.names()
+
+
+def test_a_wrong_read_is_not_flushed(monkeypatch):
+    """The kernel may read a page of a map again at any access."""
+
+    class Unstable(bytes):
+        reads = 0
+
+        def __getitem__(self, part):
+            self.reads += 1
+            data = super().__getitem__(part)
+            return data.replace(b"xx", b"xy") if self.reads == wrong else data
+
+    for wrong in range(1, 8):
+        files = MemoryFiles()
+        job = FlushJob("", (SegmentInput(1, write_segment(files, 1, [put(b"a", 1)])),), 2, OPTIONS)
+        segment = Unstable(files.read(segment_name(1)))
+        with suppress(CorruptionError):
+            with monkeypatch.context() as patch:
+                patch.setattr(MemoryFiles, "map", lambda *_, data=segment: data)
+                finish(flush(files, job))
+            assert list(Table(files, table_name(2), None, None).scan()) == put(b"a", 1).entries, (
+                wrong
+            )
 
 
 def test_a_large_flush_yields_often_and_reports_all_bytes():
