@@ -18,6 +18,7 @@ All methods block, and most may raise `OSError`. Trio tasks call slow ones in a 
 
 from __future__ import annotations
 
+import errno
 import mmap
 from typing import TYPE_CHECKING, Protocol, Self
 
@@ -131,3 +132,10 @@ class FileSystem(Protocol):
         Raises:
             DirectoryLockedError: another process has locked it.
         """
+
+
+def confirm_read(files: FileSystem, name: str, data: bytes) -> None:
+    """Reads a file again before its end is dropped as a torn write. Raises OSError."""
+    if files.read(name) != data:
+        reason = "two reads have returned different bytes. Check the disk, then start again"
+        raise OSError(errno.EIO, reason, name)

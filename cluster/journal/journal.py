@@ -32,7 +32,7 @@ from cluster.journal.file_format import (
 )
 from cluster.journal.records import Record
 from storage.errors import CorruptionError
-from storage.files import File, FileSystem
+from storage.files import File, FileSystem, confirm_read
 from storage.wal.durable_mark import encode_mark
 
 DIRECTORY_NAME = "cluster"
@@ -213,7 +213,10 @@ class Journal:
 def newest_content(files: FileSystem, owner: NodeId | None) -> FileContent | None:
     """Reads the newest journal of a node, or of any node if `owner` is None."""
     for number in reversed(_complete(files.names())):
-        content = _parse(files.read(file_name(number)), number)
+        data = files.read(file_name(number))
+        content = _parse(data, number)
+        if content.torn_bytes:  # after a power failure, the mark may be before a synced vote
+            confirm_read(files, file_name(number), data)
         if owner is None or content.header.owner == owner:
             return content
     return None

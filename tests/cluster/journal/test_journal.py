@@ -87,6 +87,20 @@ def test_a_torn_end_is_reported_and_never_reappears() -> None:
     assert journal.torn_bytes == 0
 
 
+def test_a_wrong_read_is_not_a_torn_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = CrashableFileSystem()
+    journal, _ = open_journal(files)
+    save(journal, ONE)
+    files = files.crash_clone(Random(1), "dropped")  # the mark is still before the vote
+    right = files.read(journal.name)
+    reads = iter([right.replace(b"vote", b"note"), right])
+    with monkeypatch.context() as patch:
+        patch.setattr(CrashableFileSystem, "read", lambda *_: next(reads))
+        with pytest.raises(OSError, match="different bytes"):
+            open_journal(files)
+    assert open_journal(files)[1] == [ONE]
+
+
 def test_damage_refuses_the_start_by_file_and_place() -> None:
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
