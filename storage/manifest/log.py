@@ -34,7 +34,7 @@ from attrs import Factory, frozen
 from storage.codec import checksum
 from storage.errors import ClosedError, CorruptionError, FormatVersionError
 from storage.filenames import CURRENT, FileKind, manifest_name, parse_name, temporary_name
-from storage.files import File, FileSystem
+from storage.files import File, FileSystem, confirm_read
 from storage.manifest.edit import (
     AddedTable,
     CompactionPointer,
@@ -288,6 +288,8 @@ def open_manifest(
     if end < durable:
         detail = f"the record is invalid, but the file was durable up to byte {durable}"
         raise CorruptionError(name, end, detail)
+    if end < len(data) and not is_read_only:  # the tables of a dropped edit are removed
+        confirm_read(files, name, data)
     log = ManifestLog(files, state, rotate_bytes=rotate_bytes)
     log._number, log._last_record = number, (start, data[start:end])
     if end == len(data) and not is_read_only:

@@ -84,6 +84,22 @@ def test_rotation_keeps_the_file_short():
     assert files.size(manifest_name(log.number)) < 5000
 
 
+def test_a_wrong_read_is_not_a_torn_write(monkeypatch):
+    """The start would remove the tables of the last edit, and the next one would miss them."""
+    files, log = filled(3)
+    name = manifest_name(log.number)
+    header = files.read(name)[:HEADER_BYTES]
+    log.append(value(3))
+    files.contents[name][:HEADER_BYTES] = header  # killed before it wrote the mark
+    right = files.read(name)
+    reads = iter([files.read(CURRENT), right[:-1] + b"?", right])
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryFiles, "read", lambda *_: next(reads))
+        with pytest.raises(OSError, match="different bytes"):
+            open_manifest(files)
+    assert found(open_manifest(files).state) == {0, 1, 2, 3}
+
+
 def test_append_that_a_crash_cut_off_is_forgotten():
     files, log = filled(3)
     name = manifest_name(log.number)
