@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from storage.store import Store
 
 _PIECE_BYTES: Final = 1 << 20
+_REREADS_MAX: Final = 4
 
 
 def copy_directory(store: Store, manifest: ManifestState, target: FileSystem) -> None:
@@ -65,9 +66,19 @@ def _copy_file(files: FileSystem, name: str, size: int, target: FileSystem) -> N
     # Not under its own name: on NFS, a link can exist although the call has failed.
     with closing(target.create(temporary_name(name))) as file:
         while file.position < size:
-            piece = files.read(name, file.position, min(_PIECE_BYTES, size - file.position))
+            piece = _read(files, name, file.position, min(_PIECE_BYTES, size - file.position))
             if not piece:
                 raise CorruptionError(name, file.position, f"the file should have {size} bytes")
             file.append(piece)
         file.sync()
     target.rename(file.name, name)
+
+
+def _read(files: FileSystem, name: str, offset: int, length: int) -> bytes:
+    """Reads until two reads agree. One may be wrong, or a thread may write the durable mark."""
+    piece = files.read(name, offset, length)
+    for _ in range(_REREADS_MAX):
+        former, piece = piece, files.read(name, offset, length)
+        if piece == former:
+            return piece
+    raise CorruptionError(name, offset, "each read returns different bytes")

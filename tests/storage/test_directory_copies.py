@@ -102,6 +102,23 @@ async def test_a_failed_copy_frees_its_space(failing: str, autojump_clock: Clock
     assert await read(files) == expected
 
 
+async def test_a_wrong_read_is_not_copied(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: Clock
+) -> None:
+    read_rightly, wrong = CrashableFileSystem.read, [True]
+
+    def read_wrongly(files: CrashableFileSystem, name: str, offset: int, length: int) -> bytes:
+        data = read_rightly(files, name, offset, length)
+        return data[:-100] + bytes(100) if wrong and wrong.pop() else data
+
+    async with running(CrashableFileSystem()) as engine:
+        expected = await fill(engine)
+        with monkeypatch.context() as patch:
+            patch.setattr(CrashableFileSystem, "read", read_wrongly)
+            engine.copy_to(copy := CrashableFileSystem())
+    assert await read(copy) == expected
+
+
 async def test_a_real_copy_shares_tables_and_outlives_them(tmp_path: Path) -> None:
     async with trio.open_nursery() as nursery:
         engine = Engine(options(directory=str(tmp_path)))
