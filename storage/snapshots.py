@@ -362,6 +362,9 @@ class Snapshots:
             try:
                 file.append(data)
                 file.sync()
+                # The sender may drop the only other copy, before any command reads this one.
+                if files.read(name, offset, len(data)) != data:
+                    raise CorruptionError(name, offset, "it differs from what was written")
                 if offset + len(data) == table.size:
                     files.sync_dir()
             finally:

@@ -20,6 +20,7 @@ from meridian_resp.server.http_wiring import health
 from storage.keys import metadata_key, slot_of
 from storage.records import encode_string, encode_tombstone
 from storage.sstable.metadata import TableMetadata
+from tests.harness.crashable_files import CrashableFile
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import member, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined
@@ -476,3 +477,22 @@ async def test_a_move_that_waits_for_a_repair_says_so(
             await servers.start(number)
         await move(servers, maps, {0: (1,)})
         assert caplog.text.count("The move of partition 0 waits for a repair") == 1
+
+
+async def test_a_wrong_write_does_not_replace_the_only_copy(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    append, wrong = CrashableFile.append, [True]
+
+    def append_wrongly(file: CrashableFile, data: bytes) -> None:
+        is_wrong = file.name.endswith(".sst") and file.name in servers[2].files.names() and wrong
+        append(file, b"?" + data[1:] if is_wrong and wrong.pop() else data)
+
+    async with joined(replicas=1) as servers:
+        maps = Maps.starting_with(servers.map)
+        await servers.ask(1, f"SET {A} 1", "SAVE")
+        monkeypatch.setattr(CrashableFile, "append", append_wrongly)
+        for _ in range(5):
+            await move(servers, maps, {1: (2,)})
+        assert maps.newest.partitions[1].voters == (node_id(2),)
+        assert await servers.ask(2, f"GET {A}") == "1"
