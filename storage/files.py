@@ -137,5 +137,5 @@ class FileSystem(Protocol):
 def confirm_read(files: FileSystem, name: str, data: bytes) -> None:
     """Reads a file again before its end is dropped as a torn write. Raises OSError."""
     if files.read(name) != data:
-        reason = "two reads have returned different bytes. Check the disk, then start again"
+        reason = "two reads returned different bytes. Check the disk, then start again"
         raise OSError(errno.EIO, reason, name)
