@@ -43,9 +43,15 @@ logger = logging.getLogger(__name__)
 _CHECK_S: Final = 2.0
 _ANSWER_S: Final = 3600.0
 _AFTER_FAILURE_S: Final = 10.0
+#: The digest of a leaving copy may take this long, plus twice the time of the remaining one.
+_LEAVING_S: Final = 5.0
 #: Limit for concurrent digests and comparisons that other nodes have requested.
 _TASKS_MAX: Final = 128
 _SLOTS_SHOWN: Final = 8
+_UNVERIFIED: Final = (
+    "Partition %d keeps its other copies, because the one on %s could not be verified."
+    " Check the log and the free disk space of that node"
+)
 
 
 class _Question:
@@ -131,18 +137,17 @@ class Repairs:
         while True:
             pause_s = _CHECK_S
             for group, name in list(state.unverified.items()):
-                term, comparison = group.term, await self._compare_here(group.number)
+                term, comparison = group.term, await self._compare_here(group.number, name)
                 del state.unverified[group]
-                # Without a majority, the operator's choice decides which copy is right.
                 if name in comparison.equal + comparison.disputed:
                     if group.is_serving and group.term == term:
                         state.verified[group] = name
                         state.review()
                         self._request_tick()
                 elif name in comparison.missing:
-                    text = "Partition %d keeps its other copies until the one on %s can be read"
-                    logger.warning(text, group.number, name)
+                    logger.warning(_UNVERIFIED, group.number, name)
                     pause_s = _AFTER_FAILURE_S
+                    break  # the next review adds this group again, after the others
             await trio.sleep(pause_s)
 
     def _report_waiting_moves(self) -> None:
@@ -259,7 +264,8 @@ class Repairs:
             del self._questions[number]
         return answer.comparison if isinstance(answer, Compared) else Comparison()
 
-    async def _compare_here(self, number: int) -> Comparison:
+    async def _compare_here(self, number: int, remaining: str = "") -> Comparison:
+        """`remaining` is the node that keeps its copy, if the group shrinks to one."""
         state = self._state
         async with self._comparing:
             group = state.copies.get(number)
@@ -267,7 +273,7 @@ class Repairs:
                 return Comparison()
             log, voters = group.log, group.replicas
             remote = [name for name in group.target.remote if name not in voters]
-            digests = await self._collect(group)
+            digests = await self._collect(group, remaining)
         self.compared += 1
         comparison = judge(voters, digests, remote)
         if comparison.disputed:
@@ -275,6 +281,11 @@ class Repairs:
             logger.error(
                 "The copies of partition %d on %s differ, and none has a majority", number, names
             )
+        different = []
+        if remaining in comparison.disputed:
+            # A leaving copy may be the right one, so it needs a safety copy.
+            kept = digests[remaining].hashes
+            different = [name for name in comparison.disputed if digests[name].hashes != kept]
         for name in comparison.wrong:
             hashes = digests[name].hashes
             if hashes is None or not comparison.equal:
@@ -283,6 +294,8 @@ class Repairs:
             slots = sorted({slot for slot, _ in hashes.items() ^ right.items()})
             text = "The copy of partition %d on %s differs in %d slots, beginning with %s"
             logger.warning(text, number, name, len(slots), slots[:_SLOTS_SHOWN])
+            different.append(name)
+        for name in different:
             if name in state.links:
                 self._miscounted.add(number)
                 self._post(state.links[name], Differs(number))
@@ -290,19 +303,23 @@ class Repairs:
                 self._mark_different(group)
         return comparison
 
-    async def _collect(self, group: Group) -> dict[str, Digest]:
+    async def _collect(self, group: Group, remaining: str) -> dict[str, Digest]:
         """Returns the digests of the copies in sync. No copy is ahead of the leader."""
-        index = group.log.applied
+        index, started_at = group.log.applied, trio.current_time()
         asked = {
             link.peer: self._ask(link, lambda number: DigestRequest(number, group.number, index))
             for link in dict.fromkeys(group.in_sync + group.remote_in_sync)
         }
         try:
             digests = {self._state.name: await self._hash(0, self._snapshots.freeze(group.log))}
-            for peer, number in asked.items():
-                answer = await self._wait(number)
-                if isinstance(answer, Digest):
-                    digests[peer] = answer
+            with trio.CancelScope() as scope:
+                for peer in sorted(asked, key=lambda peer: peer != remaining):
+                    if remaining in digests:  # a hung disk must not keep its node from leaving
+                        wait_s = _LEAVING_S + trio.current_time() - started_at
+                        scope.deadline = trio.current_time() + wait_s
+                    answer = await self._wait(asked[peer])
+                    if isinstance(answer, Digest):
+                        digests[peer] = answer
         finally:
             for number in asked.values():
                 del self._questions[number]

@@ -33,6 +33,7 @@ from meridian_resp.server.busy_timer import BusyTimer
 from meridian_resp.server.faults import report_fault
 from meridian_resp.server.replication_health import ReplicationHealth
 from meridian_resp.session.cluster_port import is_outside
+from storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
     from meridian_resp.session.pubsub import PubSub
     from meridian_resp.session.session import Session
     from storage.engine import Engine
-from storage.errors import StorageError
 
 logger = logging.getLogger(__name__)
 

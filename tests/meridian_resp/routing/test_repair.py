@@ -496,3 +496,43 @@ async def test_a_wrong_write_does_not_replace_the_only_copy(
             await move(servers, maps, {1: (2,)})
         assert maps.newest.partitions[1].voters == (node_id(2),)
         assert await servers.ask(2, f"GET {A}") == "1"
+
+
+@pytest.mark.parametrize("voters", [(1, 2), (2, 1)])
+async def test_a_leaving_copy_is_saved_if_it_differs_from_the_last_one(
+    autojump_clock: Clock, voters: tuple[int, int]
+) -> None:
+    async with joined() as servers:
+        maps = Maps.starting_with(servers.map)
+        await move(servers, maps, {1: voters})
+        await write_table(autojump_clock, servers, [A])
+        corrupt(servers, 1, encode_tombstone(1))
+        await move(servers, maps, {1: (1,)})
+        assert maps.newest.partitions[1].voters == (node_id(1),)
+        assert servers[2].files.subdirectories
+
+
+async def test_a_leaving_node_whose_digest_hangs_is_not_waited_for(autojump_clock: Clock) -> None:
+    async def hang(copy: object) -> None:
+        await trio.Event().wait()
+
+    async with joined() as servers:
+        maps = Maps.starting_with(servers.map)
+        servers[2].engine.snapshots.digest = hang
+        await move(servers, maps, {1: (1,)})
+        assert maps.newest.partitions[1].voters == (node_id(1),)
+
+
+async def test_the_other_copies_stay_while_the_last_one_cannot_be_verified(
+    autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with joined(partitions=12) as servers:
+        maps = Maps.starting_with(servers.map)
+        await servers.ask(1, *[f"SET {key} value" for key in MANY])
+        servers[1].files.on_call = FailWhile(errno.ENOSPC, lambda call, name: ".sst" in name)
+        await move(servers, maps, dict.fromkeys(maps.newest.partitions, (1,)))
+        assert {len(part.voters) for part in maps.newest.partitions.values()} == {3}
+        assert 0 < caplog.text.count("could not be verified") <= 12
+        servers[1].files.on_call = None
+        await move(servers, maps, {})
+        assert {part.voters for part in maps.newest.partitions.values()} == {(node_id(1),)}
