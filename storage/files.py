@@ -135,7 +135,11 @@ class FileSystem(Protocol):
 
 
 def confirm_read(files: FileSystem, name: str, data: bytes) -> None:
-    """Reads a file again before its end is dropped as a torn write. Raises OSError."""
+    """Reads a file again before its end is dropped as a torn write. Raises OSError.
+
+    This cannot show wrong bytes in the page cache. Bypassing the cache is not safe: after a failed
+    fsync, it may have the only copy.
+    """
     if files.read(name) != data:
-        reason = "two reads returned different bytes. Check the disk, then start again"
+        reason = "two reads returned different bytes. Check the file system, then start again"
         raise OSError(errno.EIO, reason, name)

@@ -179,7 +179,8 @@ class GatheredLog:
                 [copy.read(offset + length)[offset:] for copy in copies], key=_durable_offset
             )
         best, data = copies[0], copies[0].read()
-        for copy in copies[1:]:
+        # Only gzip shows a wrong read of the last records, so other files are read twice.
+        for copy in copies[1:] if is_archived(best.name) else copies:
             other = copy.read()
             ours, theirs = _records(data, best.path), _records(other, copy.path)
             if not (ours.startswith(theirs) or theirs.startswith(ours)):

@@ -215,8 +215,8 @@ def newest_content(files: FileSystem, owner: NodeId | None) -> FileContent | Non
     for number in reversed(_complete(files.names())):
         data = files.read(file_name(number))
         content = _parse(data, number)
-        if content.torn_bytes:  # after a power failure, the mark may be before a synced vote
-            confirm_read(files, file_name(number), data)
+        # After a power failure, the mark may be before a synced vote.
+        confirm_read(files, file_name(number), data)
         if owner is None or content.header.owner == owner:
             return content
     return None

@@ -288,7 +288,7 @@ def open_manifest(
     if end < durable:
         detail = f"the record is invalid, but the file was durable up to byte {durable}"
         raise CorruptionError(name, end, detail)
-    if end < len(data) and not is_read_only:  # the tables of a dropped edit are removed
+    if not is_read_only:  # the tables of a dropped edit are removed
         confirm_read(files, name, data)
     log = ManifestLog(files, state, rotate_bytes=rotate_bytes)
     log._number, log._last_record = number, (start, data[start:end])

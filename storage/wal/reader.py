@@ -78,7 +78,8 @@ class SegmentReader:
 
     def bytes_from(self, position: int) -> bytes:
         """Returns the bytes from a file position to the end of the records read so far."""
-        return bytes(self._data[position : self.end_position])
+        data = bytes(self._data[position : self.end_position])
+        return data.ljust(self.end_position - position, b"\x00")  # the file may end in the padding
 
     def is_found_at(self, position: int, data: bytes) -> bool:
         """Returns whether the reader's copy of the file has these bytes at a position."""

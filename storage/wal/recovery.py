@@ -298,6 +298,8 @@ def _find_segments(files: SegmentFiles, log: LogState) -> list[_Found]:
         if kind is not FileKind.SEGMENT or number < log.first_number:
             continue
         data = files.read(name, 0, HEADER_BYTES)
+        if decode_header(data, name) is None:  # the segment would be removed, so read it again
+            data = files.read(name, 0, HEADER_BYTES)
         header, durable_offset = decode_header(data, name) or (None, 0)
         salt = salts.pop(number, None)
         if header is None and salt is not None:
@@ -327,7 +329,7 @@ def _confirm_end(files: SegmentFiles, segment: SegmentReader) -> None:
     position = segment.end_position
     while piece := files.read(segment.name, position, _READ_BYTES):
         if not segment.is_found_at(position, piece):
-            reason = "two reads returned different bytes. Check the disk, then start again"
+            reason = "two reads returned different bytes. Check the file system, then start again"
             raise OSError(errno.EIO, reason, segment.name)
         if segment.damage is None:
             return  # a further record would begin in this piece

@@ -235,6 +235,22 @@ def test_copy_with_an_empty_segment_is_continued(tmp_path: Path) -> None:
     assert contents(server.restore(base)[0]) == server.states[server.now_ms]
 
 
+def test_one_wrong_read_does_not_drop_the_newest_writes(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.write()
+    read, newest = server.files.read, segment_name(server.engine.store.log.writer.header.number)
+    wrong = [read(newest).rstrip(b"\0")[:-1]]
+
+    def read_wrongly(name: str, offset: int = 0, length: int = -1) -> bytes:
+        is_wrong = wrong and name == newest and length < 0
+        return wrong.pop() if is_wrong else read(name, offset, length)
+
+    monkeypatch.setattr(server.files, "read", read_wrongly)
+    assert server.restore(None)[1] == server.now_ms
+    assert not wrong
+
+
 def test_missing_newest_segment_is_refused(server: Server) -> None:
     server.engine.store.seal_nowait()
     server.write()

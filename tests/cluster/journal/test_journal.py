@@ -87,13 +87,15 @@ def test_a_torn_end_is_reported_and_never_reappears() -> None:
     assert journal.torn_bytes == 0
 
 
-def test_a_wrong_read_is_not_a_torn_end(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_short", [False, True])
+def test_a_wrong_read_is_not_a_torn_end(monkeypatch: pytest.MonkeyPatch, is_short: bool) -> None:
     files = CrashableFileSystem()
     journal, _ = open_journal(files)
+    size = files.size(journal.name)
     save(journal, ONE)
     files = files.crash_clone(Random(1), "dropped")  # the mark is still before the vote
     right = files.read(journal.name)
-    reads = iter([right.replace(b"vote", b"note"), right])
+    reads = iter([right[:size] if is_short else right.replace(b"vote", b"note"), right])
     with monkeypatch.context() as patch:
         patch.setattr(CrashableFileSystem, "read", lambda *_: next(reads))
         with pytest.raises(OSError, match="different bytes"):

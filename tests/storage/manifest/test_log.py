@@ -84,15 +84,16 @@ def test_rotation_keeps_the_file_short():
     assert files.size(manifest_name(log.number)) < 5000
 
 
-def test_a_wrong_read_is_not_a_torn_write(monkeypatch):
+@pytest.mark.parametrize("is_short", [False, True])
+def test_a_wrong_read_is_not_a_torn_write(monkeypatch, is_short):
     """The start would remove the tables of the last edit, and the next one would miss them."""
     files, log = filled(3)
     name = manifest_name(log.number)
-    header = files.read(name)[:HEADER_BYTES]
+    before = files.read(name)
     log.append(value(3))
-    files.contents[name][:HEADER_BYTES] = header  # killed before it wrote the mark
+    files.contents[name][:HEADER_BYTES] = before[:HEADER_BYTES]  # killed before it wrote the mark
     right = files.read(name)
-    reads = iter([files.read(CURRENT), right[:-1] + b"?", right])
+    reads = iter([files.read(CURRENT), before if is_short else right[:-1] + b"?", right])
     with monkeypatch.context() as patch:
         patch.setattr(MemoryFiles, "read", lambda *_: next(reads))
         with pytest.raises(OSError, match="different bytes"):

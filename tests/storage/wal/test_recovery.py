@@ -13,7 +13,7 @@ from storage.filenames import segment_name
 from storage.group_logs import GroupLogs
 from storage.keys import metadata_key
 from storage.records import WriteBatch, encode_string
-from storage.wal.format import HEADER_BYTES, SegmentHeader
+from storage.wal.format import HEADER_BYTES, RECORD_BYTES, SegmentHeader
 from storage.wal.log_state import ListedSegment, LogState
 from storage.wal.reader import SegmentReader
 from storage.wal.recovery import RecoveredLog, recover_log, reopen_last
@@ -116,6 +116,38 @@ def test_one_wrong_read_drops_nothing(monkeypatch: pytest.MonkeyPatch, zeros_aft
     with pytest.raises(OSError, match="different bytes"):
         log.recover()
     assert found(log.recover()) == [1, 2, 3]
+
+
+def test_a_wrong_read_far_into_a_large_record_drops_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log, batch = Log(), WriteBatch()
+    batch.put(metadata_key(0, b"1"), encode_string(1, bytes(2 << 20) + b"right"))
+    SegmentWriter.start(log.files.create(segment_name(1)), SegmentHeader(1, 0, 1), 0).append(
+        encode_batch(batch)
+    )
+    read = log.files.read
+    wrong = read(segment_name(1)).replace(b"right", b"wrong")
+    monkeypatch.setattr(log.files, "read", lambda name, *at: read(name, *at) if at else wrong)
+    with pytest.raises(OSError, match="different bytes"):
+        log.recover()
+
+
+def test_a_header_that_reads_as_zeros_once_drops_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = Log()
+    log.segment(1, [1, 2])
+    read, wrong = log.files.read, [bytes(HEADER_BYTES)]
+    monkeypatch.setattr(log.files, "read", lambda *at: wrong.pop() if wrong else read(*at))
+    assert found(log.recover()) == [1, 2]
+
+
+@pytest.mark.parametrize("last", [1, 10, 100])
+def test_a_file_may_end_in_the_padding_of_its_last_record(last: int) -> None:
+    log = Log()
+    log.segment(1, [0, last])
+    end = log.positions[1] + RECORD_BYTES + len(payload(last))
+    log.files.open_append(segment_name(1)).truncate(end)
+    assert found(log.recover()) == found(log.recover()) == [0, last]
 
 
 def test_torn_end_drops_all_that_follows() -> None:

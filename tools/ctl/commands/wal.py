@@ -181,7 +181,7 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
             text = f"segment {number}: up to {time_text(time_ms)}"
             yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
         if isinstance(base, OsFileSystem):  # its tables were copied without a check
-            yield from _require_intact(target)
+            yield from _require_intact(target, "the copy is intact, but the result was not")
     yield Line(
         f"restored {options.directory}; its last write was at {time_text(time_ms)}\n"
         "A server that starts on it needs a new, empty wal-archive-dir.",
@@ -205,14 +205,14 @@ def _check_copy(base: OsFileSystem, stack: ExitStack) -> Iterator[Line]:
     if not base.exists(CURRENT):
         raise Failure(f"{base.directory} is neither a data directory nor a backup")
     stack.enter_context(base.shared_lock(LOCK))
-    yield from _require_intact(base)
+    yield from _require_intact(base, base.directory)
     yield Line("copying the tables", {"event": "copying"}, is_progress=True)
 
 
-def _require_intact(files: OsFileSystem) -> Iterator[Line]:
+def _require_intact(files: OsFileSystem, subject: str) -> Iterator[Line]:
     for line in check(files):
         if not line.data["ok"]:
-            raise Failure(f"{files.directory}: {line.data['damage']}")
+            raise Failure(f"{subject}: {line.data['damage']}")
         yield Line(line.text, line.data, is_progress=True)
 
 
