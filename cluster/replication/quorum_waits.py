@@ -151,9 +151,14 @@ class QuorumWaits:
     New replies are queued in tick order. If the first acknowledgement does not release a reply, it
     moves to a queue per group and need. These are in tick order too, so only the head of each
     queue is checked.
+
+    Attributes:
+        joint_tick: the last tick with a reply that needs a group whose voters are changing. Such
+            a reply cannot wait for a first acknowledgement: this node may become the only voter.
     """
 
     def __init__(self) -> None:
+        self.joint_tick = 0
         self._local: deque[Wait] = deque()
         self._new: deque[Wait] = deque()
         self._blocked: dict[tuple[Group, int], deque[Wait]] = {}
@@ -201,6 +206,8 @@ class QuorumWaits:
         if not new:
             return released
         acked = state.fsynced_tick
+        if self.joint_tick > acked:
+            acked = self.joint_tick
         for link in state.links.values():
             if link.acked > acked:
                 acked = link.acked

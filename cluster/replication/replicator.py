@@ -502,6 +502,8 @@ class Replicator:
                         link.deferred_until = state.now + state.options.commit_delay_s
             elif need != 1:
                 is_local = False
+                if group.is_joint:
+                    self._waits.joint_tick = state.tick
                 for link in group.receivers:
                     link.is_ack_wanted = True
                 if need < 0:

@@ -547,3 +547,25 @@ async def test_a_reply_with_several_needs_does_not_wait_for_a_later_tick(
             servers.wakeup.ring()
         assert await earlier.replies(2) == ["OK", "OK"]
         assert (await later.replies(1))[0].startswith("NOQUORUM needed 3 of 3 replicas, got 2")
+
+
+@pytest.mark.parametrize("number", [1, 2], ids=["source", "target"])
+async def test_no_read_fails_while_the_only_copy_moves(autojump_clock: Clock, number: int) -> None:
+    """At the end of the move, no other node acknowledges the ticks of the new leader."""
+
+    async def read() -> None:
+        client = servers.connect(number)
+        while True:
+            assert await client.ask(f"GET {A}") == "1"
+            await trio.sleep(0.003)
+
+    async with joined(2, replicas=1, partitions=1) as servers, trio.open_nursery() as nursery:
+        maps = Maps.starting_with(servers.map)
+        assert maps.newest.partitions[0].voters == (node_id(1),)
+        await servers.ask(1, f"SET {A} 1")
+        nursery.start_soon(read)
+        maps.move(0, [node_id(2)])
+        for _ in range(2):
+            await follow(servers, maps)
+        assert maps.newest.partitions[0].voters == (node_id(2),)
+        nursery.cancel_scope.cancel()
