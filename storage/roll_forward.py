@@ -98,8 +98,10 @@ class SegmentFile:
 
     def header(self) -> SegmentHeader | None:
         """Returns None if the segment was preallocated, but never used."""
-        found = decode_header(self.read(HEADER_BYTES), self.path)
-        return found and found[0]
+        for _ in range(2):  # one wrong read must not hide the newest segment
+            if found := decode_header(self.read(HEADER_BYTES), self.path):
+                return found[0]
+        return None
 
     def read(self, length: int = -1) -> bytes:
         """Returns the uncompressed segment, or the first `length` bytes of it.
@@ -180,8 +182,10 @@ class GatheredLog:
             )
         best, data = copies[0], copies[0].read()
         # Only gzip shows a wrong read of the last records, so other files are read twice.
-        for copy in copies[1:] if is_archived(best.name) else copies:
+        for copy in copies[1:] + [one for one in copies if not is_archived(one.name)]:
             other = copy.read()
+            if other == data:
+                continue
             ours, theirs = _records(data, best.path), _records(other, copy.path)
             if not (ours.startswith(theirs) or theirs.startswith(ours)):
                 raise _conflict(best.path, copy.path)

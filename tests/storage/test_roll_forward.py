@@ -40,6 +40,7 @@ from storage.records import (
     version_of,
 )
 from storage.roll_forward import BackedUp, GatheredLog, roll_forward
+from storage.wal.format import HEADER_BYTES
 from storage.wal.log_state import LogState
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.effort import effort
@@ -235,19 +236,22 @@ def test_copy_with_an_empty_segment_is_continued(tmp_path: Path) -> None:
     assert contents(server.restore(base)[0]) == server.states[server.now_ms]
 
 
+@pytest.mark.parametrize("part", ["header", "records"])
+@pytest.mark.parametrize("has_base", [False, True])
 def test_one_wrong_read_does_not_drop_the_newest_writes(
-    server: Server, monkeypatch: pytest.MonkeyPatch
+    server: Server, monkeypatch: pytest.MonkeyPatch, part: str, has_base: bool
 ) -> None:
+    base = server.copy() if has_base else None
     server.write()
     read, newest = server.files.read, segment_name(server.engine.store.log.writer.header.number)
-    wrong = [read(newest).rstrip(b"\0")[:-1]]
+    wrong = [bytes(HEADER_BYTES) if part == "header" else read(newest).rstrip(b"\0")[:-1]]
 
     def read_wrongly(name: str, offset: int = 0, length: int = -1) -> bytes:
-        is_wrong = wrong and name == newest and length < 0
+        is_wrong = wrong and name == newest and (length >= 0) == (part == "header")
         return wrong.pop() if is_wrong else read(name, offset, length)
 
     monkeypatch.setattr(server.files, "read", read_wrongly)
-    assert server.restore(None)[1] == server.now_ms
+    assert server.restore(base)[1] == server.now_ms
     assert not wrong
 
 
