@@ -12,6 +12,7 @@ although it can be read is saved before it is replaced (safety_copies.py).
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -137,6 +138,9 @@ class Repairs:
         while True:
             pause_s = _CHECK_S
             for group, name in list(state.unverified.items()):
+                if group.target.wanted != (name,):  # the move was cancelled
+                    del state.unverified[group]
+                    continue
                 term, comparison = group.term, await self._compare_here(group.number, name)
                 del state.unverified[group]
                 if name in comparison.equal + comparison.disputed:
@@ -312,14 +316,16 @@ class Repairs:
         }
         try:
             digests = {self._state.name: await self._hash(0, self._snapshots.freeze(group.log))}
-            with trio.CancelScope() as scope:
-                for peer in sorted(asked, key=lambda peer: peer != remaining):
-                    if remaining in digests:  # a hung disk must not keep its node from leaving
-                        wait_s = _LEAVING_S + trio.current_time() - started_at
-                        scope.deadline = trio.current_time() + wait_s
-                    answer = await self._wait(asked[peer])
-                    if isinstance(answer, Digest):
-                        digests[peer] = answer
+            if remaining in asked:
+                await self._wait(asked[remaining])
+            # A hung disk must not keep its node from leaving.
+            wait_s = _LEAVING_S + trio.current_time() - started_at if remaining else math.inf
+            with trio.move_on_after(wait_s):
+                for number in asked.values():
+                    await self._wait(number)
+            for peer, number in asked.items():
+                if isinstance(answer := self._questions[number].answer, Digest):
+                    digests[peer] = answer
         finally:
             for number in asked.values():
                 del self._questions[number]

@@ -512,10 +512,11 @@ async def test_a_leaving_copy_is_saved_if_it_differs_from_the_last_one(
         assert servers[2].files.subdirectories
 
 
-async def test_a_leaving_node_whose_digest_hangs_is_not_waited_for(autojump_clock: Clock) -> None:
-    async def hang(copy: object) -> None:
-        await trio.Event().wait()
+async def hang(copy: object) -> None:
+    await trio.Event().wait()
 
+
+async def test_a_leaving_node_whose_digest_hangs_is_not_waited_for(autojump_clock: Clock) -> None:
     async with joined() as servers:
         maps = Maps.starting_with(servers.map)
         servers[2].engine.snapshots.digest = hang
@@ -536,3 +537,17 @@ async def test_the_other_copies_stay_while_the_last_one_cannot_be_verified(
         servers[1].files.on_call = None
         await move(servers, maps, {})
         assert {part.voters for part in maps.newest.partitions.values()} == {(node_id(1),)}
+
+
+@pytest.mark.parametrize("hung", [2, 3])
+async def test_a_hanging_digest_does_not_hide_that_another_copy_differs(
+    autojump_clock: Clock, hung: int
+) -> None:
+    async with joined() as servers:
+        maps = Maps.starting_with(servers.map)
+        await write_table(autojump_clock, servers, [A])
+        corrupt(servers, 1, encode_tombstone(1))
+        servers[hung].engine.snapshots.digest = hang
+        await move(servers, maps, {1: (1,)})
+        assert maps.newest.partitions[1].voters == (node_id(1),)
+        assert servers[5 - hung].files.subdirectories
