@@ -135,7 +135,7 @@ class FileSystem(Protocol):
 
 
 def confirm_read(files: FileSystem, name: str, data: bytes) -> None:
-    """Reads a file again before its end is dropped as a torn write. Raises OSError.
+    """Raises OSError unless a second read returns `data`. A wrong read looks like a torn write.
 
     This cannot show wrong bytes in the page cache. Bypassing the cache is not safe: after a failed
     fsync, it may have the only copy.

@@ -153,8 +153,9 @@ class QuorumWaits:
     queue is checked.
 
     Attributes:
-        joint_tick: the last tick with a reply that needs a group whose voters are changing. Such
-            a reply cannot wait for a first acknowledgement: this node may become the only voter.
+        joint_tick: the last tick with a reply that needs a group whose voters are changing.
+            Replies up to this tick are checked without an acknowledgement, because this node may
+            become the only voter.
     """
 
     def __init__(self) -> None:

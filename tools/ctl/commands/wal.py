@@ -181,7 +181,7 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
             text = f"segment {number}: up to {time_text(time_ms)}"
             yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
         if isinstance(base, OsFileSystem):  # its tables were copied without a check
-            yield from _require_intact(target, "the copy is intact, but the result was not")
+            yield from _require_intact(target, "the copy is intact, but the result is damaged")
     yield Line(
         f"restored {options.directory}; its last write was at {time_text(time_ms)}\n"
         "A server that starts on it needs a new, empty wal-archive-dir.",
