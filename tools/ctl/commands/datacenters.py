@@ -17,6 +17,7 @@ from tools.ctl.commands.changes import (
     outcome_line,
     require_no_lost_slots,
 )
+from tools.ctl.commands.repair import COMPARE_TIMEOUT_S, verify_last_copies
 from tools.ctl.output import Failure, Line
 from tools.ctl.progress import (
     Pace,
@@ -41,6 +42,11 @@ def add(commands: Commands) -> None:
     copies = add_command(verbs, "copies", run_copies, "set the number of copies in a datacenter")
     copies.add_argument("name", help="a datacenter other than the home")
     copies.add_argument("count", help="1 to 7; 0 drops its copies")
+    copies.add_argument(
+        "--no-verify",
+        action="store_true",
+        help="with 0: do not read a partition's last copy before the others are dropped",
+    )
     switch = add_command(
         verbs, "switchover", run_switchover, "make another datacenter the home, without loss"
     )
@@ -59,6 +65,8 @@ def add(commands: Commands) -> None:
 
 def run_copies(options: argparse.Namespace) -> Iterator[Line]:
     name, count = options.name, options.count
+    if not count.strip("0") and not options.no_verify:
+        yield from _verify_remaining(options)
     with cluster_of(options) as cluster:
         document = cluster.document("COPIES", name, count)
         yield outcome_line(document, f"copies of each partition in {name}: {count}")
@@ -74,6 +82,21 @@ def run_copies(options: argparse.Namespace) -> Iterator[Line]:
                     f" needs {count} nodes that are up and active; meridian-ctl nodes lists them"
                 )
             yield _last_line(status)
+
+
+def _verify_remaining(options: argparse.Namespace) -> Iterator[Line]:
+    name = options.name
+    with cluster_of(options, COMPARE_TIMEOUT_S) as cluster:
+        if name == cluster.map().home_datacenter:
+            return  # the home keeps its copies
+        leaving = {it.node for it in cluster.nodes() if it.datacenter == name}
+        try:
+            yield from verify_last_copies(cluster, leaving, Pace())
+        except Failure as error:
+            raise Failure(
+                f"{error}. Nothing was changed. If that copy is damaged, switch over to {name} and"
+                " run meridian-ctl repair. To drop the copies anyway, add --no-verify"
+            ) from None
 
 
 def run_switchover(options: argparse.Namespace) -> Iterator[Line]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -86,6 +86,35 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
         f"all copies of {plural(len(wanted), 'partition')} are equal; {len(repairing)} repaired",
         {"partitions": len(wanted), "repaired": len(repairing)},
     )
+
+
+def verify_last_copies(cluster: Cluster, leaving: Set[str], pace: Pace) -> Iterator[Line]:
+    """Compares the partitions that keep only one copy if the nodes `leaving` drop theirs.
+
+    A bad block is known only after a read. A leaving node that is down is no obstacle.
+
+    Raises:
+        Failure: such a copy is damaged, or cannot be compared.
+    """
+    held, last = cluster.map(), {}
+    for state in held.partitions:
+        copies = {*state.voters, *state.remote}
+        kept = copies - leaving or set(state.wanted)  # a switchover may be running
+        if len(kept) == 1 and copies & leaving:
+            last[state.partition] = kept.pop()
+    shown_at = pace.clock()
+    for done, (number, node) in enumerate(last.items()):
+        deadline = pace.clock() + MISSING_S
+        while node not in (found := cluster.document("REPAIR", number).shaped(Comparison)).equal:
+            if node in found.wrong or pace.clock() > deadline:
+                raise Failure(
+                    f"the last copy of a partition, on {held.names.get(node) or node[:8]}, is not"
+                    f" known to be intact ({_line(number, found, held.names).text})"
+                )
+            pace.sleep(pace.interval_s)
+        if pace.clock() >= shown_at + PROGRESS_INTERVAL_S:
+            shown_at = pace.clock()
+            yield _progress(done + 1, len(last))
 
 
 def _progress(equal: int, total: int) -> Line:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import attrs
 import pytest
+import trio
 from msgspec.structs import replace
 
 from cluster.membership.node_metadata import ALL_ROLES, Role
@@ -26,6 +27,7 @@ from cluster.metadata.metadata_log import MetadataStatus
 from cluster.metadata.values import ClusterMap, MemberState
 from cluster.overview import STARTING
 from cluster.placement.planning import make_cluster_plan
+from cluster.replication.messages import Comparison
 from cluster.reports import CopiesReport, RemoteReport
 from cluster.requests import Done, Request
 from cluster.slots import SlotSet
@@ -34,6 +36,7 @@ from tests.cluster.metadata.maps import finish_moves, first_map, initial_of, mem
 from tests.cluster.placement.test_keeping import capable, cluster_with, restart, settled
 from tests.harness.cluster_statistics import statistics_of
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
+from tests.harness.fake_server import FakeServer
 from tests.tools.ctl.cluster_server import ran
 from tools.ctl.commands import datacenters
 from tools.ctl.progress import Pace
@@ -195,6 +198,57 @@ def test_waiting_for_more_copies_than_nodes_fails(
     code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", str(count), "--wait")
     assert code == expected
     assert ("dc2 has only 384 of 512 copies" in complaint) == bool(expected)
+
+
+def with_one_copy_each(*names: str) -> ClusterMap:
+    """Returns a map with one replica on node 0, and a remote copy in each of these datacenters."""
+    members = [member(0), *[member(n, name) for n, name in enumerate(names, 1)]]
+    initial = initial_of([replace(it, protocol_max=PROTOCOL_MAX) for it in members])
+    return run(initial_map(replace(initial, replicas=1)), *[SetCopies(it, 1) for it in names])
+
+
+HERE, THERE = (node_id(0),), (node_id(1),)
+INTACT, DAMAGED = Comparison(equal=HERE + THERE), Comparison(wrong=HERE)
+
+
+@pytest.mark.parametrize(
+    ("current", "words", "last", "is_changed"),
+    [
+        (with_one_copy_each("dc2"), "dc2 0", INTACT, True),
+        (with_one_copy_each("dc2"), "dc2 0", Comparison(equal=HERE, missing=THERE), True),
+        (with_one_copy_each("dc2"), "dc2 0", DAMAGED, False),
+        (with_one_copy_each("dc2"), "dc2 0", Comparison(missing=HERE), False),
+        (with_one_copy_each("dc2"), "dc2 0", Comparison(), False),
+        (with_one_copy_each("dc2"), "dc2 0 --no-verify", DAMAGED, True),
+        (with_one_copy_each("dc2"), "dc2 1", DAMAGED, True),
+        (with_one_copy_each("dc2"), "dc1 0", DAMAGED, True),
+        (with_one_copy_each("dc2", "dc3"), "dc2 0", DAMAGED, True),
+        (run(with_one_copy_each("dc2"), SetHome("dc2")), "dc1 0", INTACT, True),
+        (run(with_one_copy_each("dc2"), SetHome("dc2")), "dc1 0", Comparison(HERE, THERE), False),
+        (with_copies(), "dc2 0", DAMAGED, True),
+    ],
+)
+def test_copies_are_dropped_only_if_a_last_copy_is_intact(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    current: ClusterMap,
+    words: str,
+    last: Comparison,
+    is_changed: bool,
+) -> None:
+    async def compare(_: FakeServer, number: int) -> Comparison:
+        await trio.lowlevel.checkpoint()
+        return last if number == max(current.partitions) else INTACT
+
+    pauses: list[float] = []
+    pace = Pace(sleep=pauses.append, clock=lambda: sum(pauses))
+    monkeypatch.setattr(datacenters, "Pace", lambda: pace)
+    monkeypatch.setattr(FakeServer, "compare_copies", compare, raising=False)
+    cluster, requests = fake_cluster(current), []
+    cluster.on_request, cluster.answer = requests.append, lambda _: Done("copies", 1)
+    code, _, complaint = ran(cluster, capsys, "datacenter", "copies", *words.split())
+    assert (code, len(requests)) == ((0, 1) if is_changed else (1, 0)), complaint
+    assert ("add --no-verify" in complaint) != is_changed
 
 
 def test_a_switchover_shows_once_why_it_waits(
