@@ -392,6 +392,28 @@ class Engine:
             return 0.0  # called in every tick
         return pressure.delay_s(self._flusher.waiting(), tables, store.options)
 
+    def discardable_tables(self) -> frozenset[int]:
+        """Returns the numbers of the damaged tables; none if they may have records of groups."""
+        has_groups = self.store.group_logs.keyspaces(self._table_set.state.values)
+        return frozenset() if has_groups else self._table_set.damaged_numbers()
+
+    def discard_tables(self, numbers: frozenset[int]) -> None:
+        """Has the compaction task sync the log, and then remove these tables.
+
+        The log must already have the deletion of all keyspaces that have records in them.
+        """
+        self._compactor.discarded |= numbers
+        self._compactor.wakeup.ring()
+
+    @property
+    def is_discarding(self) -> bool:
+        return bool(self._compactor.discarded)
+
+    @property
+    def discards(self) -> int:
+        """How many tables `discard_tables` has removed since the start."""
+        return self._compactor.discards
+
     def open_table_count(self) -> int:
         """Returns how many file descriptors the tables hold."""
         return self._table_set.open_count()

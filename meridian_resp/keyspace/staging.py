@@ -10,25 +10,56 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from meridian_resp.keyspace.database import Database
+from meridian_resp.keyspace.values import NEVER, Live
+from storage.errors import CorruptionError
+from storage.filenames import table_name
 
 if TYPE_CHECKING:
+    from meridian_resp.keyspace.database import KeyspaceState
     from meridian_resp.keyspace.keyspace import Keyspace
+    from storage import WriteBatch
 
 
 class _StagedDatabase(Database):
-    __slots__ = ()
+    __slots__ = ("_older_tables",)
+
+    def __init__(
+        self,
+        state: KeyspaceState,
+        index: int,
+        keyspace_id: int,
+        batch: WriteBatch,
+        older_tables: frozenset[str],
+    ) -> None:
+        super().__init__(state, index, keyspace_id, batch)
+        self._older_tables = older_tables
+
+    def load(self, key: bytes, storage_key: bytes | None = None) -> Live:
+        try:
+            return super().load(key, storage_key)
+        except CorruptionError as error:
+            # Lookups go from new to old, so this one has passed all records of this keyspace id.
+            if error.name in self._older_tables:
+                return NEVER
+            raise
 
     def may_write(self, key: bytes) -> bool:
         return self.state.may_log
 
 
 class Staging:
-    """Must be created in a tick, and must not be used after one of its ticks was undone."""
+    """Must be created in a tick, and must not be used after one of its ticks was undone.
 
-    def __init__(self, keyspace: Keyspace) -> None:
+    Attributes:
+        damaged_tables: numbers of tables that exist already, and so have only the old data.
+    """
+
+    def __init__(self, keyspace: Keyspace, damaged_tables: frozenset[int]) -> None:
+        self.damaged_tables = damaged_tables
+        names = frozenset(map(table_name, damaged_tables))
         self._state, self._numbered = keyspace.state, keyspace.numbered
         self.databases: list[Database] = [
-            _StagedDatabase(self._state, index, keyspace_id, self._numbered.batch)
+            _StagedDatabase(self._state, index, keyspace_id, self._numbered.batch, names)
             for index, keyspace_id in enumerate(self._numbered.reserve_ids())
         ]
         self._state.all_databases += self.databases

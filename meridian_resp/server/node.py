@@ -491,6 +491,8 @@ class Node:
         if self.serving is not None:
             repaired = self.serving.replicas.transfers.repaired
             self._forget_repaired_failures(repaired + self.engine.snapshots.recovered)
+        else:
+            self._forget_repaired_failures(self.engine.discards)
         self.engine.check_syncs()
         self.listeners.accept_again()
         self.listeners.close_stalled()

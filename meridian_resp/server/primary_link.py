@@ -52,6 +52,7 @@ _RETRY_S: Final = 1.0
 #: After data that cannot be applied, the pause doubles up to this: each attempt costs a snapshot.
 _RETRY_S_MAX: Final = 60.0
 _WAIT_S: Final = 1.0
+_POLL_S: Final = 0.02
 #: How long the link waits if no thread can be started.
 _THREAD_WAIT_S: Final = 5.0
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
@@ -385,6 +386,9 @@ class PrimaryLink:
             self._history.clear(source.offset)
             await self._load(link, source, snapshot)
             await _in_thread(snapshot.truncate, 0)
+            # A command that reads a damaged table would cause another snapshot.
+            while self._engine.is_discarding:  # noqa: ASYNC110 (only after damage)
+                await trio.sleep(_POLL_S)
         how = "after a snapshot" if snapshot else "without a snapshot"
         logger.info("The link to the primary is up, %s, at offset %d", how, source.offset)
         link.problem, link.has_failed, link.up_at_s = "", False, time.monotonic()

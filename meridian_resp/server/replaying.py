@@ -103,7 +103,7 @@ class Replaying:
         await self._run(self._stage())
 
     def _stage(self) -> Steps[None]:
-        self._staging = Staging(self._keyspace)
+        self._staging = Staging(self._keyspace, self._engine.discardable_tables())
         yield from ()
 
     async def load(self, keys: Iterable[Key]) -> None:
@@ -137,7 +137,10 @@ class Replaying:
         self, libraries: list[bytes], position: Position, indexes: bytes | None = None
     ) -> None:
         """Replaces all keys and libraries in one batch, and the indexes if they are given."""
+        assert self._staging is not None
+        damaged_tables = self._staging.damaged_tables
         await self._run(self._install(libraries, position, indexes))
+        self._engine.discard_tables(damaged_tables)
 
     def _install(
         self, libraries: list[bytes], position: Position, indexes: bytes | None

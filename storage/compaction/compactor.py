@@ -105,6 +105,9 @@ class Compactor:
         self._room_bytes = room_bytes
         #: Outputs of the merges that began after the last flush.
         self._clean: set[int] = set()
+        #: Tables to remove without reading them (`Engine.discard_tables`).
+        self.discarded: set[int] = set()
+        self.discards = 0
 
     @property
     def is_descending(self) -> bool:
@@ -137,6 +140,9 @@ class Compactor:
             return await self._step()
 
     async def _step(self) -> bool:
+        if self.discarded:
+            await self._remove_discarded()
+            return True
         if self._way_around() is not None:
             await self._installer.install(lambda: self._way_around() or VersionEdit(), _installed)
             return True
@@ -161,6 +167,24 @@ class Compactor:
         self.has_failed = False
         self._on_compacted(job.output_level, time.perf_counter() - started)
         return True
+
+    async def _remove_discarded(self) -> None:
+        numbers = set(self.discarded)
+        try:
+            await self._sync_log()
+        except StorageError as error:
+            self.failures += 1
+            logger.error("a damaged table could not be removed: %s", error)
+            return
+
+        def make_edit() -> VersionEdit:
+            places = filter(None, map(self._tables.version.find, sorted(numbers)))
+            removed = [RemovedTable(level, table.number) for level, table in places]
+            return VersionEdit(removed=tuple(removed))
+
+        await self._installer.install(make_edit, _installed)
+        self.discarded -= numbers
+        self.discards += len(numbers)
 
     def _pick(self) -> CompactionJob | None:
         tables, options = self._tables, self.options

@@ -17,7 +17,7 @@ POSITION = Position("a" * 40, 7, 1, False)
 def staged(store: MemoryStore) -> tuple[Keyspace, Staging]:
     keyspace = opened(store)
     put(keyspace, keyspace.databases[0], b"k", b"old")
-    staging = Staging(keyspace)
+    staging = Staging(keyspace, frozenset())
     put(keyspace, staging.databases[1], b"k", b"new")
     keyspace.commit()
     return keyspace, staging

@@ -403,3 +403,45 @@ async def test_a_document_that_only_redis_8_would_delete_is_not_deleted() -> Non
     with pytest.raises(CannotApply, match="before Redis 8"):
         await replica.apply("JSON.DEL document $.b")
     assert parse(replica.ask("JSON.GET document")) == b'{"b":2}'
+
+
+async def with_a_lost_table() -> Replica:
+    replica = await with_old_data()
+    await replica.apply("MSET " + " ".join(f"old{number} v" for number in range(200)))
+    await replica.server.compact()
+    files = replica.server.files.process_clone()
+    (table,) = [name for name in files.names() if name.endswith(".sst")]
+    files.unlink(table)
+    return Replica(files)
+
+
+async def test_a_snapshot_replaces_a_table_that_cannot_be_opened() -> None:
+    replica, disks = await with_a_lost_table(), list[CrashableFileSystem]()
+    files, old = replica.server.files, Replica(replica.server.files.process_clone()).state()
+    await replica.load(new_keys(), b"new", 2)
+    files.on_call = lambda *_: disks.append(files.crash_clone(Random(files.calls), "torn"))
+    await replica.server.engine.background_step()
+    files.on_call = None
+    assert not replica.server.engine.statistics().damaged_tables
+    assert {Replica(disk).state() for disk in disks} <= {old, replica.state()}
+    await replica.apply("SET added 1")
+    for one in (replica, Replica(files.process_clone())):
+        assert sorted(parse(one.ask("KEYS *"))) == [b"added", b"k", b"large"]
+
+
+async def test_failed_reads_are_forgotten_when_the_table_is_removed() -> None:
+    replica = await with_a_lost_table()
+    replica.ask("GET k")
+    await replica.load(new_keys(), b"new", 2)
+    assert b"meridian_read_failures:1" in replica.ask("INFO all")
+    await replica.server.engine.background_step()
+    replica.server.node._each_second(replica.server.io.now_s)
+    assert b"meridian_read_failures:0" in replica.ask("INFO all")
+
+
+async def test_a_load_that_fails_keeps_a_table_that_cannot_be_opened() -> None:
+    replica = await with_a_lost_table()
+    with pytest.raises(CannotApply, match="BUSYKEY"):
+        await replica.load(dumped("SET k new") * 2, b"new", 2)
+    await replica.server.compact()
+    assert b"cannot be opened" in replica.ask("GET k")
