@@ -182,10 +182,12 @@ def take_out_of_sync(state: NodeState, link: Link, number: int, term: int) -> No
     """Restarts the catch-up of a peer that has stopped following."""
     group = state.groups.get(number)
     if group is not None and group.term == term and group.is_sent_to(link):
+        if number in link.awaits_snapshot or link.probes.get(number):
+            # The peer has got a copy, from a snapshot or a split. This message can overtake the
+            # `Match` that asks for a snapshot, because only that one waits for the journal.
+            link.probed_at.pop(number, None)
         state.drop_link(group, link)
         _end_slow_wait(state, link, number)
-        if number in link.awaits_snapshot:
-            link.probed_at.pop(number, None)  # the peer has installed its snapshot
         link.start_probe(number)
 
 

@@ -132,3 +132,20 @@ async def test_the_keys_of_a_slot_are_not_cut_short_by_a_split(
     await follow(servers, maps)
     (reply,) = await client.replies(1)
     assert str(reply).startswith("TRYAGAIN"), reply
+
+
+async def test_a_follower_that_reads_a_split_and_the_first_probe_together_is_probed_again(
+    autojump_clock: Clock,
+) -> None:
+    """It has no copy of the new group when it reads the probe, but has one after the tick."""
+    async with joined() as servers:
+        maps = Maps.starting_with(servers.map)
+        maps.split(1)
+        servers.held.add((1, 3))
+        servers.set_map(maps.newest)
+        await trio.sleep(0.1)
+        client = servers.connect(1)
+        client.send(f"CONSISTENCY ALL INCR {key_in(range(3000, 5461))}")
+        servers.heal()
+        with trio.fail_after(0.2):
+            assert await client.read() == 1
