@@ -193,13 +193,14 @@ def _open_children(state: NodeState, group: Group) -> None:
         # Followers must learn that the split is committed before the leaders of the new groups
         # probe them.
         link.is_ack_wanted = True
+    leader = state.links.get(group.leader or "")
     for child in state.attach_all():
         child.is_damaged = group.is_damaged
         if child.leader is not None:
             continue
         if group.first and child.term == child.log.last_term > 0:
             campaign(state, child, is_hand_over=True)
-        else:
+        elif leader is None or not leader.is_declining:  # a leader that stops does not campaign
             state.leaderless[child] += state.options.election_timeout_s
 
 

@@ -68,13 +68,20 @@ def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
     """
     for group, until in list(state.hand_overs.items()):
         successor = group.successor
-        if until <= state.now or successor is None:
+        if until <= state.now or successor is None or _has_declined(state, group, successor):
             state.end_hand_over(group)
             group.in_sync_at = state.now  # serve for a while before the next attempt
         elif successor.acked >= group.last_tick and (
             group not in awaited or state.now >= until - state.options.election_timeout_s / 2
         ):
             successor.messages.append(TakeOver(group.number, group.term))
+
+
+def _has_declined(state: NodeState, group: Group, successor: Link) -> bool:
+    """Whether a successor has become unfit before its campaign. One that stops never campaigns."""
+    if not successor.is_declining or successor not in group.in_sync:
+        return False
+    return successor not in _find_willing(state, group, _find_ready(state, group, group.replicas))
 
 
 def _hand_back(state: NodeState) -> None:
@@ -101,24 +108,25 @@ def _hand_back(state: NodeState) -> None:
                 continue
         else:
             continue
-        links = [
-            link
-            for link in map(state.links.get, successors)
-            if link in group.in_sync and state.is_alive(link.peer)
-        ]
-        if not is_removed:
-            links = _find_willing(state, group, links)
-        if links:
+        if links := _find_willing(state, group, _find_ready(state, group, successors)):
             hand_over(state, group, links[0])
+
+
+def _find_ready(state: NodeState, group: Group, names: tuple[str, ...]) -> list[Link]:
+    """Returns the links to those of these nodes that are alive and in sync."""
+    links = map(state.links.get, names)
+    return [link for link in links if link in group.in_sync and state.is_alive(link.peer)]
 
 
 def _find_willing(state: NodeState, group: Group, links: list[Link]) -> list[Link]:
     """Returns the peers to which this node may hand over the group."""
-    links = [link for link in links if group.number not in link.damaged]
-    willing = [link for link in links if not link.is_declining]
+    intact = [link for link in links if group.number not in link.damaged]
+    willing = [link for link in intact if not link.is_declining]
+    if state.name not in group.replicas and not group.fsync_tick:
+        return willing or links  # a removed leader must hand over
     if willing or not (state.is_unfit or group.is_damaged):
         return willing
-    return [link for link in links if link.is_last_resort]
+    return [link for link in intact if link.is_last_resort]
 
 
 def hand_over(state: NodeState, group: Group, successor: Link) -> None:
