@@ -127,7 +127,8 @@ class Compactor:
             failures = self.failures
             if not await self.step():
                 # The release of a pin rings no wakeup, and `_pick` may have waited for it.
-                await self.wakeup.wait(RETRY_MAX_S if self._tables.has_pins else None)
+                wait_s = RETRY_MAX_S if self._tables.has_pins else None
+                await self.wakeup.wait(RETRY_FIRST_S if self.discarded else wait_s)
             elif self.failures > failures:
                 await trio.sleep(pause_s)
                 pause_s = min(RETRY_MAX_S, 2 * pause_s)
@@ -140,7 +141,8 @@ class Compactor:
             return await self._step()
 
     async def _step(self) -> bool:
-        if self.discarded:
+        # No keyspace may be dropped while a backup waits for its tables (`BackupSource.pinning`).
+        if self.discarded and self.live_keyspaces() is not None:
             await self._remove_discarded()
             return True
         if self._way_around() is not None:
