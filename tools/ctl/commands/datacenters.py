@@ -87,8 +87,9 @@ def run_copies(options: argparse.Namespace) -> Iterator[Line]:
 def _verify_remaining(options: argparse.Namespace) -> Iterator[Line]:
     name = options.name
     with cluster_of(options, COMPARE_TIMEOUT_S) as cluster:
-        if name == cluster.map().home_datacenter:
-            return  # the home keeps its copies
+        status = cluster.status()
+        if name == status.home_datacenter or COPIES_PREFIX + name not in status.settings:
+            return  # no copy is dropped
         leaving = {it.node for it in cluster.nodes() if it.datacenter == name}
         try:
             yield from verify_last_copies(cluster, leaving, Pace())

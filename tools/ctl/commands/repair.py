@@ -89,18 +89,19 @@ def repair(cluster: Cluster, numbers: Sequence[int], pace: Pace) -> Iterator[Lin
 
 
 def verify_last_copies(cluster: Cluster, leaving: Set[str], pace: Pace) -> Iterator[Line]:
-    """Compares the partitions that keep only one copy if the nodes `leaving` drop theirs.
+    """Compares the partitions that keep only one voter without the nodes `leaving`.
 
     A bad block is known only after a read. A leaving node that is down is no obstacle.
+    Remote copies do not count as kept: they may be empty, or on a node that has restarted with
+    another datacenter and so is not among `leaving`.
 
     Raises:
         Failure: such a copy is damaged, or cannot be compared.
     """
     held, last = cluster.map(), {}
     for state in held.partitions:
-        copies = {*state.voters, *state.remote}
-        kept = copies - leaving or set(state.wanted)  # a switchover may be running
-        if len(kept) == 1 and copies & leaving:
+        kept = set(state.voters) - leaving or set(state.wanted)  # a switchover may be running
+        if len(kept) == 1 and {*state.voters, *state.remote} - kept:
             last[state.partition] = kept.pop()
     shown_at = pace.clock()
     for done, (number, node) in enumerate(last.items()):
