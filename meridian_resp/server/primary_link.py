@@ -53,6 +53,8 @@ _RETRY_S: Final = 1.0
 _RETRY_S_MAX: Final = 60.0
 _WAIT_S: Final = 1.0
 _POLL_S: Final = 0.02
+#: How long clients still get LOADING while damaged tables of the replaced data are being removed.
+_DISCARD_WAIT_S: Final = 30.0
 #: How long the link waits if no thread can be started.
 _THREAD_WAIT_S: Final = 5.0
 _BATCH_KEYS, _BATCH_BYTES = 500, 1 << 20
@@ -387,8 +389,9 @@ class PrimaryLink:
             await self._load(link, source, snapshot)
             await _in_thread(snapshot.truncate, 0)
             # A command that reads a damaged table would cause another snapshot.
-            while self._engine.is_discarding:  # noqa: ASYNC110 (only after damage)
-                await trio.sleep(_POLL_S)
+            with trio.move_on_after(_DISCARD_WAIT_S):
+                while self._engine.is_discarding:  # noqa: ASYNC110 (only after damage)
+                    await trio.sleep(_POLL_S)
         how = "after a snapshot" if snapshot else "without a snapshot"
         logger.info("The link to the primary is up, %s, at offset %d", how, source.offset)
         link.problem, link.has_failed, link.up_at_s = "", False, time.monotonic()

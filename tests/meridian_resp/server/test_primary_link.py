@@ -105,6 +105,18 @@ async def test_with_appendfsync_always_a_write_is_acknowledged_after_the_fsync(
     assert primary.applied == 100 < primary.received
 
 
+async def test_a_replica_serves_its_snapshot_although_a_damaged_table_cannot_be_removed(
+    server: SimulatedServer, primary: Primary, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(type(server.engine), "is_discarding", True)
+    client = connect(server)
+    await client.ask("REPLICAOF db1 1")
+    await primary.send((HISTORY, 100), line("SET k v"))
+    assert (await client.ask("GET k")).startswith(b"-LOADING")
+    await trio.sleep(30)
+    assert await client.ask("GET k") == b"$1\r\nv\r\n"
+
+
 async def test_a_temporary_file_that_cannot_be_closed_does_not_end_the_server(
     server: SimulatedServer, primary: Primary, monkeypatch: pytest.MonkeyPatch
 ) -> None:
