@@ -91,6 +91,11 @@ class Link:
     tail_at: float = 0.0
     """When the last part of the log tail was read."""
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the peer declines for no other reason. Only then is it sure not to campaign."""
+        return self.is_declining and not (self.is_refusing or self.is_short or self.is_last_resort)
+
     def start_probe(self, group: int) -> None:
         """Schedules a `Probe`, which restarts the peer's catch-up in a group led here."""
         self.probes[group] = 0

@@ -200,7 +200,7 @@ def _open_children(state: NodeState, group: Group) -> None:
             continue
         if group.first and child.term == child.log.last_term > 0:
             campaign(state, child, is_hand_over=True)
-        elif leader is None or not leader.is_declining:  # a leader that stops does not campaign
+        elif leader is None or not leader.is_stopping:  # a leader that stops does not campaign
             state.leaderless[child] += state.options.election_timeout_s
 
 

@@ -78,8 +78,11 @@ def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
 
 
 def _has_declined(state: NodeState, group: Group, successor: Link) -> bool:
-    """Whether a successor has become unfit before its campaign. One that stops never campaigns."""
-    if not successor.is_declining or successor not in group.in_sync:
+    """Whether a successor has begun to stop before its campaign.
+
+    One that declines for another reason still obeys a `TakeOver` that is under way.
+    """
+    if not successor.is_stopping or successor not in group.in_sync:
         return False
     return successor not in _find_willing(state, group, _find_ready(state, group, group.replicas))
 
