@@ -98,24 +98,41 @@ def verify_last_copies(cluster: Cluster, leaving: Set[str], pace: Pace) -> Itera
     Raises:
         Failure: such a copy is damaged, or cannot be compared.
     """
-    held, last = cluster.map(), {}
+    verified: set[int] = set()
+    shown_at = pace.clock()
+    # A split may take slots from a partition before it is read, so the map is read again.
+    while last := _find_last_copies(held := cluster.map(), leaving, verified):
+        total = len(verified) + len(last)
+        for number, node in last.items():
+            _verify_copy(cluster, number, node, held.names, pace)
+            verified.add(number)
+            if pace.clock() >= shown_at + PROGRESS_INTERVAL_S:
+                shown_at = pace.clock()
+                yield _progress(len(verified), total)
+
+
+def _find_last_copies(held: ClusterMap, leaving: Set[str], skipped: Set[int]) -> dict[int, str]:
+    """Returns the node with the only remaining copy, by partition."""
+    last = {}
     for state in held.partitions:
         kept = set(state.voters) - leaving or set(state.wanted)  # a switchover may be running
-        if len(kept) == 1 and {*state.voters, *state.remote} - kept:
+        has_others = bool({*state.voters, *state.remote} - kept)
+        if len(kept) == 1 and has_others and state.partition not in skipped:
             last[state.partition] = kept.pop()
-    shown_at = pace.clock()
-    for done, (number, node) in enumerate(last.items()):
-        deadline = pace.clock() + MISSING_S
-        while node not in (found := cluster.document("REPAIR", number).shaped(Comparison)).equal:
-            if node in found.wrong or pace.clock() > deadline:
-                raise Failure(
-                    f"the last copy of a partition, on {held.names.get(node) or node[:8]}, is not"
-                    f" known to be intact ({_line(number, found, held.names).text})"
-                )
-            pace.sleep(pace.interval_s)
-        if pace.clock() >= shown_at + PROGRESS_INTERVAL_S:
-            shown_at = pace.clock()
-            yield _progress(done + 1, len(last))
+    return last
+
+
+def _verify_copy(
+    cluster: Cluster, number: int, node: str, names: Mapping[str, str], pace: Pace
+) -> None:
+    deadline = pace.clock() + MISSING_S
+    while node not in (found := cluster.document("REPAIR", number).shaped(Comparison)).equal:
+        if node in found.wrong or pace.clock() > deadline:
+            raise Failure(
+                f"the last copy of a partition, on {names.get(node) or node[:8]}, is not"
+                f" known to be intact ({_line(number, found, names).text})"
+            )
+        pace.sleep(pace.interval_s)
 
 
 def _progress(equal: int, total: int) -> Line:

@@ -19,6 +19,7 @@ from cluster.metadata.commands import (
     SetCopies,
     SetHome,
     SetMemberState,
+    SplitPartitions,
     UpdateMember,
     VoterReport,
 )
@@ -252,6 +253,27 @@ def test_copies_are_dropped_only_if_a_last_copy_is_intact(
     code, _, complaint = ran(cluster, capsys, "datacenter", "copies", *words.split())
     assert (code, len(requests)) == ((0, 1) if is_changed else (1, 0)), complaint
     assert ("add --no-verify" in complaint) != is_changed
+
+
+def test_a_last_copy_that_is_split_off_during_the_check_is_read_too(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The bad block is in the slots that the last partition loses before it is read."""
+    current = with_one_copy_each("dc2")
+    split = run(current, SplitPartitions((max(current.partitions),), current.epoch))
+
+    async def compare(_: FakeServer, number: int) -> Comparison:
+        await trio.lowlevel.checkpoint()
+        if cluster.map() is current:
+            cluster.set_map(split)
+        return INTACT if number in current.partitions else DAMAGED
+
+    monkeypatch.setattr(FakeServer, "compare_copies", compare, raising=False)
+    cluster, requests = fake_cluster(current), []
+    cluster.on_request, cluster.answer = requests.append, lambda _: Done("copies", 1)
+    code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", "0")
+    assert (code, requests) == (1, [])
+    assert f"partition {max(split.partitions)}: damaged" in complaint
 
 
 def test_a_switchover_shows_once_why_it_waits(
