@@ -106,7 +106,10 @@ async def test_with_appendfsync_always_a_write_is_acknowledged_after_the_fsync(
 
 
 async def test_a_replica_serves_its_snapshot_although_a_damaged_table_cannot_be_removed(
-    server: SimulatedServer, primary: Primary, monkeypatch: pytest.MonkeyPatch
+    server: SimulatedServer,
+    primary: Primary,
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: MockClock,
 ) -> None:
     monkeypatch.setattr(type(server.engine), "is_discarding", True)
     client = connect(server)
