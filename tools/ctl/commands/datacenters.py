@@ -65,11 +65,11 @@ def add(commands: Commands) -> None:
 
 def run_copies(options: argparse.Namespace) -> Iterator[Line]:
     name, count = options.name, options.count
-    if not count.strip("0") and not options.no_verify:
+    if count == "0" and not options.no_verify:
         yield from _verify_remaining(options)
     with cluster_of(options) as cluster:
         document = cluster.document("COPIES", name, count)
-        yield outcome_line(document, f"copies of each partition in {name}: {count}")
+        yield outcome_line(document, f"remote copies of each partition in {name}: {count}")
         if options.wait:
             wait_applied(cluster, document, Pace())
             yield from wait_settled(cluster, Pace())
@@ -88,15 +88,19 @@ def _verify_remaining(options: argparse.Namespace) -> Iterator[Line]:
     name = options.name
     with cluster_of(options, COMPARE_TIMEOUT_S) as cluster:
         status = cluster.status()
-        if name == status.home_datacenter or COPIES_PREFIX + name not in status.settings:
+        if name == status.home_datacenter:
+            note = f"{name} is the home, so it keeps its copies"
+            yield Line(f"note: {note}", {"event": "note", "text": note})
+            return
+        if COPIES_PREFIX + name not in status.settings:
             return  # no copy is dropped
         leaving = {it.node for it in cluster.nodes() if it.datacenter == name}
         try:
             yield from verify_last_copies(cluster, leaving, Pace())
         except Failure as error:
             raise Failure(
-                f"{error}. Nothing was changed. If that copy is damaged, switch over to {name} and"
-                " run meridian-ctl repair. To drop the copies anyway, add --no-verify"
+                f"{error}. No copy was dropped. If a last copy is damaged, switch over to {name}"
+                " and run meridian-ctl repair. To drop the copies anyway, add --no-verify"
             ) from None
 
 

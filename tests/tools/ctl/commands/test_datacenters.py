@@ -222,7 +222,6 @@ INTACT, DAMAGED = Comparison(equal=HERE + THERE), Comparison(wrong=HERE)
         (with_one_copy_each("dc2"), "dc2 0", Comparison(), False),
         (with_one_copy_each("dc2"), "dc2 0 --no-verify", DAMAGED, True),
         (with_one_copy_each("dc2"), "dc2 1", DAMAGED, True),
-        (with_one_copy_each("dc2"), "dc1 0", DAMAGED, True),
         (with_one_copy_each("dc2", "dc3"), "dc2 0", INTACT, True),
         (with_one_copy_each("dc2", "dc3"), "dc2 0", DAMAGED, False),
         (run(with_one_copy_each("dc2"), restart(1, "west")), "dc2 0", DAMAGED, False),
@@ -253,6 +252,26 @@ def test_copies_are_dropped_only_if_a_last_copy_is_intact(
     code, _, complaint = ran(cluster, capsys, "datacenter", "copies", *words.split())
     assert (code, len(requests)) == ((0, 1) if is_changed else (1, 0)), complaint
     assert ("add --no-verify" in complaint) != is_changed
+
+
+def test_a_count_of_zero_for_the_home_says_that_its_copies_stay(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """The command is not refused, because it is the last step of renaming the home."""
+    cluster = fake_cluster(with_one_copy_each("dc2"))
+    cluster.answer = lambda _: Done("", 1)
+    code, lines, _ = ran(cluster, capsys, "datacenter", "copies", "dc1", "0")
+    assert code == 0 and lines[0] == "note: dc1 is the home, so it keeps its copies"
+    assert lines[1].startswith("remote copies of each partition in dc1: 0")
+
+
+@pytest.mark.parametrize("count", ["", "00"])
+def test_an_invalid_count_is_refused_before_any_copy_is_read(
+    capsys: pytest.CaptureFixture[str], count: str
+) -> None:
+    cluster = fake_cluster(with_one_copy_each("dc2"))
+    code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", count)
+    assert code == 1 and "the number of copies is 0 to 7" in complaint
 
 
 def test_a_last_copy_that_is_split_off_during_the_check_is_read_too(
