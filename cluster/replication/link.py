@@ -93,7 +93,7 @@ class Link:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether the peer declines for no other reason. Only then is it sure not to campaign."""
+        """Whether the peer declines hand-overs and reports no cause. It will not campaign."""
         return self.is_declining and not (self.is_refusing or self.is_short or self.is_last_resort)
 
     def start_probe(self, group: int) -> None:

@@ -97,8 +97,7 @@ def _hand_back(state: NodeState) -> None:
             return
         if not group.in_sync or not group.is_serving:
             continue
-        is_removed = state.name not in group.replicas and not group.fsync_tick
-        if is_declining or is_removed or state.is_resigning or group.is_damaged:
+        if is_declining or _is_removed(state, group) or state.is_resigning or group.is_damaged:
             successors = group.replicas
         elif now >= group.in_sync_at + options.hand_back_after_s and group.is_settled:
             successors = group.members[:1]
@@ -115,6 +114,10 @@ def _hand_back(state: NodeState) -> None:
             hand_over(state, group, links[0])
 
 
+def _is_removed(state: NodeState, group: Group) -> bool:
+    return state.name not in group.replicas and not group.fsync_tick
+
+
 def _find_ready(state: NodeState, group: Group, names: tuple[str, ...]) -> list[Link]:
     """Returns the links to those of these nodes that are alive and in sync."""
     links = map(state.links.get, names)
@@ -125,7 +128,7 @@ def _find_willing(state: NodeState, group: Group, links: list[Link]) -> list[Lin
     """Returns the peers to which this node may hand over the group."""
     intact = [link for link in links if group.number not in link.damaged]
     willing = [link for link in intact if not link.is_declining]
-    if state.name not in group.replicas and not group.fsync_tick:
+    if _is_removed(state, group):
         return willing or links  # a removed leader must hand over
     if willing or not (state.is_unfit or group.is_damaged):
         return willing
