@@ -402,17 +402,17 @@ class Engine:
 
         The log must already have the deletion of all keyspaces that have records in them.
         """
-        self._compactor.discarded |= numbers
+        self._compactor.to_discard |= numbers
         self._compactor.wakeup.ring()
 
     @property
     def is_discarding(self) -> bool:
-        return bool(self._compactor.discarded)
+        return bool(self._compactor.to_discard)
 
     @property
-    def discards(self) -> int:
+    def discarded_count(self) -> int:
         """How many tables `discard_tables` has removed since the start."""
-        return self._compactor.discards
+        return self._compactor.discarded_count
 
     def open_table_count(self) -> int:
         """Returns how many file descriptors the tables hold."""

@@ -38,7 +38,8 @@ class _StagedDatabase(Database):
         try:
             return super().load(key, storage_key)
         except CorruptionError as error:
-            # Lookups go from new to old, so this one has passed all records of this keyspace id.
+            # A lookup reads newer tables first, and this table is older than the keyspace id.
+            # So the key is absent.
             if error.name in self._older_tables:
                 return NEVER
             raise
@@ -51,7 +52,8 @@ class Staging:
     """Must be created in a tick, and must not be used after one of its ticks was undone.
 
     Attributes:
-        damaged_tables: numbers of tables that exist already, and so have only the old data.
+        damaged_tables: numbers of the tables that were damaged before the load began.
+            They have only old data.
     """
 
     def __init__(self, keyspace: Keyspace, damaged_tables: frozenset[int]) -> None:

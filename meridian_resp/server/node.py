@@ -492,7 +492,7 @@ class Node:
             repaired = self.serving.replicas.transfers.repaired
             self._forget_repaired_failures(repaired + self.engine.snapshots.recovered)
         else:
-            self._forget_repaired_failures(self.engine.discards)
+            self._forget_repaired_failures(self.engine.discarded_count)
         self.engine.check_syncs()
         self.listeners.accept_again()
         self.listeners.close_stalled()

@@ -106,8 +106,8 @@ class Compactor:
         #: Outputs of the merges that began after the last flush.
         self._clean: set[int] = set()
         #: Tables to remove without reading them (`Engine.discard_tables`).
-        self.discarded: set[int] = set()
-        self.discards = 0
+        self.to_discard: set[int] = set()
+        self.discarded_count = 0
 
     @property
     def is_descending(self) -> bool:
@@ -128,7 +128,7 @@ class Compactor:
             if not await self.step():
                 # The release of a pin rings no wakeup, and `_pick` may have waited for it.
                 wait_s = RETRY_MAX_S if self._tables.has_pins else None
-                await self.wakeup.wait(RETRY_FIRST_S if self.discarded else wait_s)
+                await self.wakeup.wait(RETRY_FIRST_S if self.to_discard else wait_s)
             elif self.failures > failures:
                 await trio.sleep(pause_s)
                 pause_s = min(RETRY_MAX_S, 2 * pause_s)
@@ -142,7 +142,7 @@ class Compactor:
 
     async def _step(self) -> bool:
         # No keyspace may be dropped while a backup waits for its tables (`BackupSource.pinning`).
-        if self.discarded and self.live_keyspaces() is not None:
+        if self.to_discard and self.live_keyspaces() is not None:
             await self._remove_discarded()
             return True
         if self._way_around() is not None:
@@ -171,7 +171,7 @@ class Compactor:
         return True
 
     async def _remove_discarded(self) -> None:
-        numbers = set(self.discarded)
+        numbers = set(self.to_discard)
         try:
             await self._sync_log()
         except StorageError as error:
@@ -185,8 +185,8 @@ class Compactor:
             return VersionEdit(removed=tuple(removed))
 
         await self._installer.install(make_edit, _installed)
-        self.discarded -= numbers
-        self.discards += len(numbers)
+        self.to_discard -= numbers
+        self.discarded_count += len(numbers)
 
     def _pick(self) -> CompactionJob | None:
         tables, options = self._tables, self.options
