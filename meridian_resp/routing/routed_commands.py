@@ -276,8 +276,11 @@ class RoutedCommands:
         partition = self._served[slot]
         if self._routing.is_down:
             self._routing.partition_of(slot)
+        # A command that has a job here stays. In the queue of a full partition, it would lose
+        # that work and its place among the jobs.
         if partition is None or (
-            (partition.is_full or slot in session.forwarded) and not _must_run_here(context)
+            ((partition.is_full and not any(session.loads)) or slot in session.forwarded)
+            and not _must_run_here(context)
         ):
             return self._run_elsewhere(command, context, arguments, slot, level)
         if context.script_client is None:  # see `check_call`
