@@ -318,9 +318,18 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "MIGRATE",
         "serves no other client until the target has answered; keeps the connection for 10 s",
         "serves other clients. A key that is changed meanwhile is not deleted, and the error "
-        "begins with TRYAGAIN. Refused in transactions and scripts. Each call connects again; in "
-        "a cluster the leader of the keys does that",
+        "begins with TRYAGAIN. So does the error for a key that another call is sending. Refused "
+        "in transactions and scripts. Each call connects again; in a cluster the leader of the "
+        "keys does that",
         "A slow target should not stop the server, and no write may be lost.",
+    ),
+    KnownDifference(
+        "overtaken-restore",
+        "RESTORE of a large value",
+        "serves no other client until the key is restored",
+        "serves other clients. If a later RESTORE of the key finishes first, the error begins "
+        "with TRYAGAIN",
+        "A request that has timed out must not replace the value of its retry.",
     ),
     KnownDifference(
         "functions",

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from meridian_resp.errors import transaction_undone
-from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
+from meridian_resp.keyspace.jobs import Job, NotInMemory, Steps, finish
 from meridian_resp.keyspace.large_collections import NoRoom
 from meridian_resp.keyspace.slices import is_long
 from meridian_resp.keyspace.value_records import is_small
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Collection
     from meridian_resp.keyspace.database import Database
     from meridian_resp.session.context import Context
+    from meridian_resp.session.session import Session
 
 T = TypeVar("T")
 
@@ -37,6 +38,14 @@ _PART_ITEMS: Final = 300
 _PARTS_COPIED: Final = 8
 #: After this many restarts, a job runs to its end without serving other clients in between.
 _RESTARTS_MAX: Final = 3
+
+
+class _JobName(NamedTuple):
+    session: Session
+    database: Database
+    arguments: tuple[bytes, ...]
+    #: Which sources are missing. A source can expire without any write that would restart the job.
+    missing: tuple[bool, ...]
 
 
 def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
@@ -151,6 +160,19 @@ def draft_of(
     return _result(context, name, arguments[1:2], steps, target)
 
 
+def earlier_jobs(context: Context) -> Iterator[tuple[tuple[bytes, ...], Job]]:
+    """Yields the jobs that other clients started in this database before the running command.
+
+    Each comes with the arguments of its command. Must be called before `compute`, which ends the
+    command's own job.
+    """
+    for name, job in context.keyspace.jobs.by_name.items():
+        if isinstance(name, _JobName) and name.database is context.database:
+            if name.session is context.session:
+                return
+            yield name.arguments, job
+
+
 def _needs_draft(key: bytes, value: Collection) -> bool:
     size = value.content_bytes
     if len(key) > SHORT_KEY_BYTES_MAX and not is_small(value, 0):
@@ -159,10 +181,8 @@ def _needs_draft(key: bytes, value: Collection) -> bool:
 
 
 def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]) -> Hashable:
-    # A source key can expire without any write that would restart the job. The name includes which
-    # sources are missing, so that a new job starts in that case.
-    missing = [context.database.get(key) is None for key in sources]
-    return context.session, context.database, *arguments, *missing
+    missing = tuple([context.database.get(key) is None for key in sources])
+    return _JobName(context.session, context.database, tuple(arguments), missing)
 
 
 def _result(

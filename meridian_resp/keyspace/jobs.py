@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
-from meridian_resp.errors import PartlyApplied
+from meridian_resp.errors import CommandError, PartlyApplied
 
 if TYPE_CHECKING:
     from storage.group_log import GroupLog
@@ -81,6 +81,7 @@ class Job:
         waiters: one function per waiting command, which returns whether it still needs the job.
         turns: how often the job has had the chance to run a slice. Commands that wait for its lock
             use this to detect that it has stalled.
+        refusal: the error for the command of a job that must not start again; see `refuse`.
     """
 
     def __init__(
@@ -95,6 +96,7 @@ class Job:
         self.is_done = self.is_stale = False
         self.result: object = None
         self.failure: Exception | None = None
+        self.refusal = ""
         #: The log's last index at the start of each recent slice.
         self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
 
@@ -135,11 +137,17 @@ class Job:
         self.is_done = self.is_stale = True
         self.result = self.failure = None
 
+    def refuse(self, text: str) -> None:
+        """Cancels the job, and makes its command fail with this error."""
+        self.cancel()
+        self.refusal = text
+
 
 class Jobs(Generic[D]):
     """The jobs of a node.
 
     Attributes:
+        by_name: all jobs, in the order of their first start.
         by_place: the jobs that read each key.
     """
 
@@ -170,11 +178,14 @@ class Jobs(Generic[D]):
             NotInMemory: the job has more slices.
         """
         job = old = self.by_name.get(name)
+        if old is not None and old.refusal:
+            self._remove(name)
+            raise CommandError(old.refusal)
         if job is None or job.is_stale:
             job = Job(steps, log, locks, lockers)
             if old is not None:
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
-                self._remove(name)
+                self._end(old)
             self._add(name, job, list(dict.fromkeys(places)), target)
             job.step()
         if not job.is_done:
@@ -205,7 +216,9 @@ class Jobs(Generic[D]):
             self.by_place.setdefault(place, []).append(job)
 
     def _remove(self, name: Hashable) -> None:
-        job = self.by_name.pop(name)
+        self._end(self.by_name.pop(name))
+
+    def _end(self, job: Job) -> None:
         job.cancel()
         job.waiters = []  # the waiters refer to the job, so this breaks a reference cycle
         places, _ = self._uses.pop(job)

@@ -332,7 +332,8 @@ class LongCommands:
                 return
             self._scopes[session] = scope
             try:
-                reply = await later.work()
+                with later.guard():
+                    reply = await later.work()
             except Exception as failure:
                 reply = self._error_of(failure)
         self._scopes.pop(session, None)

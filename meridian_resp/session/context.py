@@ -245,8 +245,8 @@ class Context:
     """The context of the running command. There is one object per node."""
 
     __slots__ = (
-        "command", "commands", "database", "effects", "keyspace", "now_ms", "random",
-        "script_client", "server", "session", "settings", "ticks",
+        "command", "commands", "database", "effects", "keyspace", "migrating", "now_ms",
+        "random", "script_client", "server", "session", "settings", "ticks",
     )  # fmt: skip
 
     session: Session
@@ -274,6 +274,8 @@ class Context:
         self.ticks = 0
         #: The client whose script is running. `session` is then that of the script.
         self.script_client: Session | None = None
+        #: What each MIGRATE is sending: database index, keys, and whether it has the option COPY.
+        self.migrating: list[tuple[int, frozenset[bytes], bool]] = []
 
     def begin_tick(self, now_ms: int) -> None:
         """Counts a tick, and sets the time for its commands."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final, Union
 
 import attrs
@@ -55,6 +56,8 @@ class Later:
         before_reply: called in the tick that adds the reply. It may raise `RunAgain`.
         conclude: called after `before_reply` if the work has returned None and the client has not
             left. Like a handler, it records effects and returns the reply.
+        guard: entered before `work`, and before any wait that routing adds to it. It may raise
+            CommandError.
         is_wait: the work may wait forever, so the end of the client's input cancels it.
         can_time_out: the work calls `ServerPort.wait_copies`, which CLIENT UNBLOCK can end.
     """
@@ -62,6 +65,7 @@ class Later:
     work: Callable[[], Awaitable[Reply]]
     before_reply: Callable[[], None] | None = None
     conclude: Callable[[], Reply] | None = None
+    guard: Callable[[], AbstractContextManager[None]] = nullcontext
     is_wait: bool = False
     can_time_out: bool = False
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import expiry_argument, integer_argument
 from meridian_resp.commands.declarations import KEY, OVERWRITE, READ, integer, word
-from meridian_resp.commands.long_work import compute, compute_draft
+from meridian_resp.commands.long_work import compute, compute_draft, earlier_jobs
 from meridian_resp.commands.reading import read
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.kinds import Kind
@@ -22,11 +22,13 @@ from meridian_resp.types.streams.adding import check_creation
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Collection
+    from meridian_resp.keyspace.jobs import Job
     from meridian_resp.session.context import Context
 
 COMPLEXITY: Final = "O(N) where N is the size of the value."
 #: The checksum of this many bytes takes as long as encoding an element.
 _BYTES_PER_ELEMENT: Final = 256
+_OVERTAKEN: Final = "TRYAGAIN A later RESTORE of this key has finished first; nothing was done"
 _RESTORE_ARGUMENTS: Final = (
     KEY, integer("ttl"), Argument("serialized-value", "string"),
     word("replace", optional=True, since="3.0.0"),
@@ -94,6 +96,7 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
     if expire_at_ms and b"ABSTTL" not in options:
         expire_at_ms = expiry_argument(ttl, unit_ms=1, base_ms=context.now_ms, name="restore")
     context.keyspace.check_length(key)
+    earlier = _earlier_restores(context, key)
     reader, draft = PayloadReader(payload, context.settings.value_size_max_bytes), 0
     live: Live
     if reader.is_string:
@@ -113,7 +116,22 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
         context.effects.delete(database, key)
     else:
         context.effects.put(database, key, live, draft)
+    # A client that timed out has probably sent this command as its retry. If that client is
+    # MIGRATE, it now deletes its key, so the older value must not replace this one.
+    for job in earlier:
+        job.refuse(_OVERTAKEN)
     return OK
+
+
+def _earlier_restores(context: Context, key: bytes) -> list[Job]:
+    """Returns the jobs of the unfinished RESTOREs of a key that began before this one."""
+    return [
+        job
+        for arguments, job in earlier_jobs(context)
+        if key in arguments[1:2]
+        and (spec := context.commands.find(arguments[0])) is not None
+        and spec.name in ("restore", "restore-asking")
+    ]
 
 
 def _options(words: list[bytes]) -> set[bytes]:

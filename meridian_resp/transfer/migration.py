@@ -3,13 +3,19 @@
 Redis serves no client while it waits for the target. Here other clients are served, so they may
 change a key that is on its way. A key is therefore deleted only if the target has acknowledged it
 and its version is still the one that was sent. Otherwise it stays, and the reply is an error.
+
+An older value must not reach the target after a newer one whose key was deleted here. So two calls
+never send the same key at once, unless both only copy it. After a timeout, the target may still be
+decoding a large payload. No key is queued behind such a payload, and Meridian's RESTORE drops it
+if the retry finishes first.
 """
 
 from __future__ import annotations
 
 import socket
 import struct
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -39,6 +45,8 @@ _SEND_BYTES: Final = 64 << 10
 _LINE_BYTES_MAX: Final = 4096
 #: Keys that are sent before their replies are read, and keys that are encoded in one slice.
 _BATCH_KEYS: Final = 100
+#: A payload of this size is the last one of its batch.
+_LARGE_PAYLOAD_BYTES: Final = 64 << 10
 _FLAGS: Final = ("RW", "access", "delete")
 _AUTHENTICATION: Final = Argument(
     "authentication", "oneof", optional=True,
@@ -110,7 +118,7 @@ def migrate(context: Context, arguments: list[bytes]) -> Outcome:
         raise CommandError("ERR MIGRATE is not allowed in a transaction or script")
     if not migration.encode():
         return simple("NOKEY")
-    return Later(migration.send, conclude=migration.conclude)
+    return Later(migration.send, conclude=migration.conclude, guard=migration.claim_keys)
 
 
 class _Migration:
@@ -166,6 +174,23 @@ class _Migration:
         ]
         return bool(found)
 
+    @contextmanager
+    def claim_keys(self) -> Iterator[None]:
+        """Keeps other calls from sending the keys. Raises CommandError if one is sending them."""
+        index, migrating = self._database.index, self._context.migrating
+        keys = frozenset(copy.key for copy in self._copies)
+        for other_index, others, is_copy in migrating:
+            if other_index == index and not (is_copy and self._is_copy) and keys & others:
+                raise CommandError(
+                    "TRYAGAIN No key was sent, because another MIGRATE is sending the key"
+                    f" '{shown(min(keys & others)[:128])}'"
+                )
+        migrating.append(claim := (index, keys, self._is_copy))
+        try:
+            yield
+        finally:
+            migrating.remove(claim)
+
     async def send(self) -> None:
         """Sends the keys, and records which ones the target has acknowledged."""
         if self._context.keyspace.numbered.undone_ticks != self._undone_ticks:
@@ -198,8 +223,8 @@ class _Migration:
                 return
         name = b"RESTORE-ASKING" if self._context.settings.cluster_enabled else b"RESTORE"
         options = [b"REPLACE"] if self._replaces else []
-        for start in range(0, len(self._copies), _BATCH_KEYS):
-            copies, now_ms = self._copies[start : start + _BATCH_KEYS], self._context.now_ms
+        for copies in _batches(self._copies):
+            now_ms = self._context.now_ms
             for copy in copies:
                 ttl = max(copy.expire_at_ms - now_ms, 1) if copy.expire_at_ms else 0
                 await self._write(
@@ -251,6 +276,16 @@ class _Migration:
                 f" {problem}. The target's copy may be outdated"
             )
         return error(failure) if failure else OK
+
+
+def _batches(copies: list[_Copy]) -> Iterator[list[_Copy]]:
+    batch: list[_Copy] = []
+    for copy in copies:
+        batch.append(copy)
+        if len(batch) == _BATCH_KEYS or len(copy.payload) >= _LARGE_PAYLOAD_BYTES:
+            yield batch
+            batch = []
+    yield batch
 
 
 def _payloads(values: list[bytes | Collection]) -> Steps[list[bytes]]:

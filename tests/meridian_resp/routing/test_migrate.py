@@ -1,4 +1,4 @@
-"""MIGRATE whose partition changes while the target has not answered yet."""
+"""MIGRATE and RESTORE in a cluster, when something happens before they have finished."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ import trio
 from trio.abc import Clock, Stream
 from trio.testing import memory_stream_pair
 
+from tests.harness.command_runner import CommandRunner
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import Client, JoinedServers
+from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import TAG, follow
 from tests.sim.replication.maps import Maps
 
 Change = Callable[[JoinedServers, Maps], Awaitable[None]]
+_LONG = 30_000
 
 
 class Target:
@@ -187,3 +190,54 @@ async def test_the_error_after_the_loss_of_a_needed_replica_admits_the_copy(
     _, reply = await client.replies(2)
     assert b"sent" in await target.last_requests()
     assert reply.startswith("TRYAGAIN") and "target may have" in reply, reply
+
+
+async def test_a_newer_value_does_not_overtake_one_that_waits_for_its_quorum(
+    servers: JoinedServers, target: Target, autojump_clock: Clock
+) -> None:
+    await target.resume()
+    await servers.ask(1, f"SET {TAG} old")
+    servers.isolate(3)
+    migrate = f"MIGRATE elsewhere 6379 {TAG} 0 60000 REPLACE"
+    servers.connect(1).send(f"CONSISTENCY ALL {migrate}")
+    await trio.sleep(0.01)
+    reply = await servers.connect(1).ask(f"SET {TAG} new", migrate)
+    assert reply.startswith("TRYAGAIN No key was sent") and not target.streams
+
+
+def restore(length: int, key: str = TAG) -> bytes:
+    """Returns a RESTORE of a list with this many elements."""
+    runner = CommandRunner()
+    runner.run("RPUSH", "k", *range(length))
+    payload = runner.run("DUMP", "k").partition(b"\r\n")[2][:-2]
+    return request("RESTORE", key, 0, payload, "REPLACE")
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["at the leader", "forwarded"])
+@pytest.mark.parametrize("length", [1, 3000])
+async def test_a_long_restore_does_not_replace_the_value_of_its_retry(
+    servers: JoinedServers, autojump_clock: Clock, number: int, length: int
+) -> None:
+    first, retry = servers.connect(number), servers.connect(number)
+    await start_restore(servers, first)
+    assert await retry.ask(restore(length)) == "OK"
+    (reply,) = await first.replies(1)
+    assert reply.startswith("TRYAGAIN A later RESTORE")
+    assert await retry.ask(f"LLEN {TAG}") == length
+
+
+async def test_a_restore_does_not_end_a_later_one_or_that_of_another_key(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    first, later, other = (servers.connect(1) for _ in range(3))
+    await start_restore(servers, first)
+    later.send(restore(_LONG + 1))
+    assert await other.ask(restore(1, f"{{{TAG}}}other")) == "OK"
+    assert await first.replies(1) == await later.replies(1) == ["OK"]
+    assert await other.ask(f"LLEN {TAG}") == _LONG + 1
+
+
+async def start_restore(servers: JoinedServers, client: Client) -> None:
+    client.send(restore(_LONG))
+    while not servers[1].node.keyspace.jobs.by_name:
+        await trio.lowlevel.checkpoint()

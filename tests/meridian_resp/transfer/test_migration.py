@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 import trio
 from trio.abc import Clock
 
 from meridian_resp.config.choices import AppendFsync
-from tests.harness.simulated_server import LiveClient, serving
+from tests.harness.simulated_server import LiveClient, request, serving
 from tests.meridian_resp.routing.test_migrate import Target
 
 MIGRATE = "MIGRATE elsewhere 6379 k 0 60000"
@@ -100,3 +102,54 @@ async def test_a_key_stays_if_no_thread_can_look_up_the_target(no_threads: None)
         await client.ask("SET k v")
         assert (await client.ask("MIGRATE localhost 1 k 0 5000")).startswith(b"-IOERR")
         assert await client.ask("EXISTS k") == b":1\r\n"
+
+
+@pytest.mark.parametrize(("first", "second"), [("", ""), (" COPY", ""), ("", " COPY")])
+async def test_a_newer_value_does_not_overtake_one_that_is_being_sent(
+    target: Target, first: str, second: str
+) -> None:
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await client.ask("SET k old", MIGRATE + first)
+        replies = await other.ask("SET k new", MIGRATE + second)
+        assert replies.startswith(OK + b"-TRYAGAIN No key was sent") and len(target.streams) == 1
+        await target.resume()
+        await client.take()
+        assert await other.ask(MIGRATE + second) == OK
+        assert b"new" in await target.last_requests()
+
+
+async def test_copies_and_other_keys_are_sent_at_the_same_time(target: Target) -> None:
+    calls = [
+        [MIGRATE + " COPY"], [MIGRATE + " COPY"], ["SELECT 1", "SET k v", MIGRATE],
+        ["SET j v", "MIGRATE elsewhere 6379 j 0 60000"],
+    ]  # fmt: skip
+    async with serving() as server:
+        await LiveClient(server.io.connect()).ask("SET k v")
+        for commands in calls:
+            await LiveClient(server.io.connect()).ask(*commands)
+        assert len(target.streams) == len(calls)
+
+
+async def test_the_keys_of_a_killed_client_can_be_sent_again(target: Target) -> None:
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await client.ask("SET k v", MIGRATE)
+        assert await other.ask("CLIENT KILL TYPE normal") == b":1\r\n"
+        await target.resume()
+        assert await other.ask(MIGRATE) == OK
+
+
+async def test_no_key_is_queued_behind_a_large_payload(target: Target) -> None:
+    """After a timeout, the target would restore that key later, perhaps after the retry."""
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask(f"SET large {Random(1).randbytes(50_000).hex()}", "SET small v")
+        await client.ask(request("MIGRATE", "elsewhere", 1, "", 0, 100, "KEYS", "large", "small"))
+        requests = await target.last_requests()
+        assert b"large" in requests and b"small" not in requests
+        await target.resume()
+        await client.take()
+        assert b"small" in await target.last_requests()
+        await target.resume()
+        assert await client.take() == OK
