@@ -13,6 +13,7 @@ import itertools
 import time
 from collections import deque
 from collections.abc import Callable, Generator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final, Protocol, Union
 
 import attrs
@@ -327,19 +328,27 @@ class LongCommands:
 
     async def _run_task(self, turns: TurnsPort, session: Session, later: Later) -> None:
         reply: Reply = None
+        guard = ExitStack()
         with trio.CancelScope() as scope:
             if session.is_gone:
                 return
             self._scopes[session] = scope
             try:
-                with later.guard():
-                    reply = await later.work()
+                guard.enter_context(later.guard())
+                reply = await later.work()
             except Exception as failure:
                 reply = self._error_of(failure)
         self._scopes.pop(session, None)
-        if not scope.cancelled_caught:
-            # The session's next commands run immediately, which is allowed only within a tick.
-            turns.run_soon(lambda: self._complete_task(turns, session, later, reply))
+        if scope.cancelled_caught:
+            guard.close()
+            return
+
+        def complete() -> None:
+            guard.close()  # no other command runs between this and `conclude`
+            self._complete_task(turns, session, later, reply)
+
+        # The session's next commands run immediately, which is allowed only within a tick.
+        turns.run_soon(complete)
 
     def _complete_task(
         self, turns: TurnsPort, session: Session, later: Later, reply: Reply | RunAgain

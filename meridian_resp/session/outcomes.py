@@ -56,8 +56,8 @@ class Later:
         before_reply: called in the tick that adds the reply. It may raise `RunAgain`.
         conclude: called after `before_reply` if the work has returned None and the client has not
             left. Like a handler, it records effects and returns the reply.
-        guard: entered before `work`, and before any wait that routing adds to it. It may raise
-            CommandError.
+        guard: held until the tick of `conclude`, and also during a wait that routing adds before
+            `work`. Entering it may raise CommandError.
         is_wait: the work may wait forever, so the end of the client's input cancels it.
         can_time_out: the work calls `ServerPort.wait_copies`, which CLIENT UNBLOCK can end.
     """

@@ -116,6 +116,7 @@ def migrate(context: Context, arguments: list[bytes]) -> Outcome:
     migration = _Migration(context, arguments)
     if context.server.is_in_transaction:
         raise CommandError("ERR MIGRATE is not allowed in a transaction or script")
+    migration.require_unclaimed()  # or the value could be outdated when the other call has ended
     if not migration.encode():
         return simple("NOKEY")
     return Later(migration.send, conclude=migration.conclude, guard=migration.claim_keys)
@@ -174,18 +175,23 @@ class _Migration:
         ]
         return bool(found)
 
-    @contextmanager
-    def claim_keys(self) -> Iterator[None]:
-        """Keeps other calls from sending the keys. Raises CommandError if one is sending them."""
-        index, migrating = self._database.index, self._context.migrating
-        keys = frozenset(copy.key for copy in self._copies)
-        for other_index, others, is_copy in migrating:
-            if other_index == index and not (is_copy and self._is_copy) and keys & others:
+    def require_unclaimed(self) -> None:
+        """Raises CommandError if another call is sending one of the keys."""
+        for index, others, is_copy in self._context.migrating:
+            if index != self._database.index or (is_copy and self._is_copy):
+                continue
+            if common := others.intersection(self._keys):
                 raise CommandError(
                     "TRYAGAIN No key was sent, because another MIGRATE is sending the key"
-                    f" '{shown(min(keys & others)[:128])}'"
+                    f" '{shown(min(common)[:128])}'"
                 )
-        migrating.append(claim := (index, keys, self._is_copy))
+
+    @contextmanager
+    def claim_keys(self) -> Iterator[None]:
+        """Keeps other calls from sending the keys. Raises CommandError."""
+        self.require_unclaimed()  # two calls may have started in the same tick
+        migrating, keys = self._context.migrating, frozenset(copy.key for copy in self._copies)
+        migrating.append(claim := (self._database.index, keys, self._is_copy))
         try:
             yield
         finally:

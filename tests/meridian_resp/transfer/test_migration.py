@@ -153,3 +153,24 @@ async def test_no_key_is_queued_behind_a_large_payload(target: Target) -> None:
         assert b"small" in await target.last_requests()
         await target.resume()
         assert await client.take() == OK
+
+
+@pytest.mark.parametrize("steps", range(12))
+async def test_a_key_is_not_sent_again_before_its_deletion(target: Target, steps: int) -> None:
+    """The second copy would overwrite what was written on the target after the first OK."""
+    async with serving() as server:
+        client, other = LiveClient(server.io.connect()), LiveClient(server.io.connect())
+        await client.ask("SET k v", MIGRATE)
+        await target.resume()
+        for _ in range(steps):
+            other.send(MIGRATE)
+            await trio.lowlevel.checkpoint()
+        assert await client.take() == OK
+        assert len(target.streams) == 1
+
+
+async def test_a_pipeline_can_send_a_key_twice(target: Target) -> None:
+    await target.resume()
+    async with serving() as server:
+        replies = await LiveClient(server.io.connect()).ask(*["SET k v", MIGRATE] * 2)
+        assert replies == OK * 4
