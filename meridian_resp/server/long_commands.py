@@ -25,8 +25,8 @@ from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NextTick
 from meridian_resp.protocol.replies import error
 from meridian_resp.server.faults import report_fault
-from meridian_resp.session.outcomes import Later, RunAgain, Slices
-from meridian_resp.session.registry import WRITING
+from meridian_resp.session.outcomes import Later, RunAgain, Slices, may_block
+from meridian_resp.session.registry import WRITING, Flag
 from meridian_resp.session.session import ReplyMode, Session
 from storage.errors import CorruptionError, StorageError
 
@@ -168,6 +168,18 @@ class LongCommands:
     ) -> Load:
         number = next(self._numbers)
         return Load(session, missing.load, missing.job, missing.subject, number, blocked)
+
+    def is_pop_delayed(self, session: Session) -> bool:
+        """Returns whether a session's next command may block, and waits for a load or a lock.
+
+        Its client may leave as if it were blocked, and must then get no element.
+        """
+        has_next = session.backlog_at < len(session.backlog)
+        if not (session.is_waiting and session.loads and has_next):
+            return False
+        _, arguments = split_level(session.backlog[session.backlog_at])
+        spec = self._context.commands.find(arguments[0])
+        return spec is not None and Flag.BLOCKING in spec.flags and may_block(spec, arguments)
 
     def forget(self, session: Session) -> None:
         """Stops the work for a session that is being closed."""

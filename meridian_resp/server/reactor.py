@@ -278,14 +278,15 @@ class Reactor:
     def _follow_held(self, session: Session, event: int) -> None:
         """Handles an event of a session that takes no new commands now."""
         is_paused = session.is_waiting and self._keyspace.state.is_paused
+        is_popping = self._long_commands.is_pop_delayed(session)
         # As in Redis, commands that wait for keys or for the end of a pause are dropped.
-        if event & (HANGUP | PEER_CLOSED) and is_paused:
+        if (event & (HANGUP | PEER_CLOSED) and is_paused) or (event & HANGUP and is_popping):
             self._output.close_later(session, "client closed connection")
         elif event & HANGUP:
             self._output.hang_up(session, "client closed connection")
         elif event & PEER_CLOSED:
             self._output.watch_for_close(session, is_wanted=False)
-            if session.is_blocked:
+            if session.is_blocked or is_popping:
                 self._turns.end_of_stream(session)
         elif session.is_reading_ahead and not event & WRITABLE:
             self._read_ahead(session)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 
 import pytest
 import trio
 
 from tests.harness.failing_files import FailWhile
-from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
+from tests.harness.memory_io import MemoryClient
+from tests.harness.simulated_server import LiveClient, SimulatedServer, line, serving
 
 POPPED = b"*2\r\n$1\r\nk\r\n$1\r\na\r\n"
 
@@ -197,3 +199,27 @@ async def test_a_client_that_receives_a_long_element_is_not_idle(autojump_clock:
             await trio.sleep(1)
             received += await worker.take()
         assert received.count(b"x") == 6000
+
+
+@pytest.mark.parametrize("leave", [MemoryClient.end, MemoryClient.reset])
+@pytest.mark.parametrize("obstacle", ["load", "lock"])
+@pytest.mark.parametrize(("pop", "left"), [("BZPOPMIN k 1", 5000), ("ZPOPMIN k", 4999)])
+def test_nothing_is_popped_for_a_client_that_left_during_a_load_or_lock(
+    leave: Callable[[MemoryClient], None], obstacle: str, pop: str, left: int
+) -> None:
+    """A command that cannot block still runs, because Redis would have run it."""
+    server = SimulatedServer().open()
+    members = " ".join(f"{number} m{number}" for number in range(5000))
+    server.ask(server.connect(buffer_bytes=1 << 20), f"ZADD k {members}")
+    if obstacle == "load":
+        server = SimulatedServer(files=server.files.process_clone()).open()
+    leaving, other = server.connect(), server.connect()
+    other.send(line("COPY k copy" if obstacle == "lock" else "PING"))
+    server.tick()
+    leaving.send(line(pop))
+    server.tick()
+    assert server.session(leaving).is_waiting
+    leave(leaving)
+    server.step()
+    assert leaving.is_closed
+    assert server.ask(server.connect(), "ZCARD k") == b":%d\r\n" % left
