@@ -7,7 +7,7 @@ few elements they do the work at once.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
@@ -180,20 +180,22 @@ def _needs_draft(key: bytes, value: Collection) -> bool:
     return is_long(len(value), size)
 
 
-def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]) -> Hashable:
+def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]) -> _JobName:
     missing = tuple([context.database.get(key) is None for key in sources])
     return _JobName(context.session, context.database, tuple(arguments), missing)
 
 
 def _result(
     context: Context,
-    name: Hashable,
+    name: _JobName,
     sources: Sequence[bytes],
     steps: Steps[T],
     target: Database | None,
 ) -> T:
     places = [(context.database, key) for key in sources]
     log = None if target is None else target.log
+    if target is not None and sources:
+        _wait_for_first_attempt(context, name)
     while True:
         try:
             return context.keyspace.jobs.result(
@@ -208,3 +210,18 @@ def _result(
             if context.keyspace.state.is_counting:
                 context.keyspace.abandon_tick(transaction_undone(refusal.text))
             raise
+
+
+def _wait_for_first_attempt(context: Context, name: _JobName) -> None:
+    """Raises NotInMemory, once, if another client's job already works on the same command.
+
+    The draft of each retry after a timeout would slow down that job. The retry waits for the job
+    itself, not for its lock. So it runs before the waiting writers, which would create the source
+    of a RENAME again.
+    """
+    has_waited = any(job is not None and job.locks for job in context.session.loads)
+    if has_waited or context.server.is_in_transaction or name in context.keyspace.jobs.by_name:
+        return
+    for arguments, job in earlier_jobs(context):
+        if arguments == name.arguments and not job.is_done:
+            raise NotInMemory(job.run(), job)

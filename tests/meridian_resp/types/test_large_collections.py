@@ -145,6 +145,32 @@ def test_others_are_served_while_a_command_loads(server: Server, commands: list[
     assert not cold.keyspace.jobs.by_name
 
 
+def test_retries_of_a_long_rename_write_no_drafts_of_their_own(server: Server) -> None:
+    """They must also run before a waiting push, or they would rename its list over the result."""
+    assert not server.begin(server.slow, "RENAME l r")
+    assert not server.begin(server.client, "RPUSH l new")
+    retries = [server.io.connect() for _ in range(8)]
+    for client in retries:
+        client.send(line("RENAME l r"))
+    drafts = set()
+    while server.keyspace.jobs.by_name:
+        server.tick()
+        drafts.update(server.keyspace.large.drafts)
+    assert len(drafts) == 1 and server.finish(server.slow) == ["OK"]
+    assert {client.take() for client in retries} == {b"-ERR no such key\r\n"}
+    assert server.finish(server.client) == [1] and server.reply("LLEN r") == len(NAMES)
+
+
+def test_equal_store_commands_all_finish_in_slices(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = [server.connect() for _ in range(12)]
+    monkeypatch.setattr(type(server.node), "finish_now", None)
+    for client in clients:
+        client.send(line("SUNIONSTORE r s"))
+    assert [server.finish(client) for client in clients] == [[len(NAMES)]] * len(clients)
+
+
 def test_a_watched_key_that_changes_during_the_load_fails_exec(server: Server) -> None:
     cold = server.restarted()
     cold.begin(cold.slow, "WATCH n", "MULTI", "LREM l 1 x", "EXEC")
