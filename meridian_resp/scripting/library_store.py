@@ -38,6 +38,8 @@ logger = logging.getLogger(__name__)
 
 _ATTEMPTS_MAX: Final = 50
 _RETRY_S: Final = 1.0
+#: How long a change waits for earlier ones. Without a quorum, their timeouts would add up.
+_QUEUED_MAX_S: Final = 5.0
 _NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
 _SHARING: Final = "TRYAGAIN The functions or indexes of this node are not in the cluster map yet"
 
@@ -96,6 +98,7 @@ class LibraryStore:
         self._checked = checked
         self._sync = sync
         self._sharing = trio.Lock()
+        self._changing = trio.StrictFIFOLock()
         #: The libraries of the map, and the settings from which they were read.
         self._shared: Sources = {}
         self._settings: Mapping[str, str] = {}
@@ -156,8 +159,7 @@ class LibraryStore:
                 if port.map() is None:
                     await self._save_own(edit(self.sources()))
                 else:
-                    await self._share_own(port)
-                    await port.request(AnnounceEpoch(await self._commit(port, edit)))
+                    await port.request(AnnounceEpoch(await self._commit_in_order(port, edit)))
             except ClusterRequestRefused as refusal:
                 raise CommandError(refusal_text(refusal)) from None
             return reply
@@ -182,6 +184,21 @@ class LibraryStore:
                 await self._server.sleep(_RETRY_S)
             else:
                 await map_changed.wait()
+
+    async def _commit_in_order(self, port: ClusterPort, edit: Edit) -> int:
+        """Like `_commit`, after the earlier changes of this node's clients.
+
+        Otherwise a change whose client has given up could be retried after a later one.
+        """
+        with trio.move_on_after(_QUEUED_MAX_S) as waiting:
+            await self._changing.acquire()
+        if waiting.cancelled_caught:
+            raise CommandError("TRYAGAIN An earlier change is still running; nothing was done")
+        try:
+            await self._share_own(port)
+            return await self._commit(port, edit)
+        finally:
+            self._changing.release()
 
     async def _commit(self, port: ClusterPort, edit: Edit) -> int:
         """Commits an edit, retrying after conflicts; returns the epoch of the resulting map."""

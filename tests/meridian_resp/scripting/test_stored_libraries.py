@@ -12,8 +12,15 @@ from msgspec.structs import replace
 from trio.abc import Clock
 
 from cluster.metadata.commands import ChangeLibraries
-from cluster.metadata.libraries import INDEXES_PROTOCOL
-from cluster.requests import Answer, AwaitShared, Done, Request, RequestRefused
+from cluster.metadata.libraries import INDEXES_PROTOCOL, OUTDATED
+from cluster.requests import (
+    Answer,
+    AwaitShared,
+    ClusterRequestRefused,
+    Done,
+    Request,
+    RequestRefused,
+)
 from meridian_resp.routing.slot_data import SlotData
 from meridian_resp.scripting import interpreter
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
@@ -269,3 +276,40 @@ def ask_members(servers: JoinedServers) -> None:
 
     for server in servers.running.values():
         server.cluster.answer = answer
+
+
+def delay_changes(servers: JoinedServers, autojump_clock: Clock, delays_s: list[float]) -> None:
+    """Makes each of the next changes of node 1 take this long, and fail if it is then outdated."""
+    port = servers[1].cluster
+    ask = port.request
+
+    async def delayed(asked: Request) -> Done:
+        if isinstance(asked, ChangeLibraries):
+            before = servers.map
+            await trio.sleep(delays_s.pop(0) if delays_s else 0)
+            if servers.map is not before:
+                raise ClusterRequestRefused(OUTDATED, is_unknown=False)
+        return await ask(asked)
+
+    port.request = delayed
+
+
+async def test_changes_through_one_node_keep_their_order(autojump_clock: Clock) -> None:
+    async with sharing_servers() as servers:
+        delay_changes(servers, autojump_clock, [1, 0.1])
+        servers.connect(1).send(load(1))
+        await trio.sleep(0.1)
+        assert await servers.ask(1, load(2)) == "f"
+        await trio.sleep(3)
+        assert await servers.ask(1, "FCALL f 0") == 2
+
+
+async def test_a_change_does_not_wait_long_for_an_earlier_one(autojump_clock: Clock) -> None:
+    async with sharing_servers() as servers:
+        delay_changes(servers, autojump_clock, [15])
+        servers.connect(1).send(load(1))
+        await trio.sleep(0.1)
+        assert (await servers.ask(1, load(2))).endswith("nothing was done")
+        await trio.sleep(15)
+        assert await servers.ask(1, "FCALL f 0") == 1
+        assert await servers.ask(1, load(3), "FCALL f 0") == 3
