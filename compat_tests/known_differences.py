@@ -325,7 +325,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "overtaken-restore",
-        "RESTORE of a large value",
+        "RESTORE of more than 1200 bytes",
         "serves no other client until the key is restored",
         "serves other clients. If a later RESTORE of the key finishes first, the error begins "
         "with TRYAGAIN",
