@@ -67,6 +67,7 @@ class GroupLog:
         offset: entries of the group before this offset in the write-ahead log are obsolete.
         waiting: the entries after `applied`, as bytes.
         waiting_bytes: their size.
+        is_full: set by the leader while so many entries wait that it delays new commands.
     """
 
     __slots__ = (
@@ -81,6 +82,7 @@ class GroupLog:
         "doubted_index",
         "group",
         "is_estimate",
+        "is_full",
         "last",
         "last_term",
         "offset",
@@ -107,6 +109,7 @@ class GroupLog:
         self.offset = state.offset
         self.waiting: deque[bytes] = deque()
         self.waiting_bytes = 0
+        self.is_full = False
         #: Encoded, because they change in most entries and are seldom read.
         self._counts = COUNTS.pack(*state.counts)
         history = state.history()

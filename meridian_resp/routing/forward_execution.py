@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
@@ -62,6 +63,9 @@ _REQUESTS_PER_LOOK: Final = 32
 #: Slow requests end a turn after this time, however few they are. Replies and `RUNNING` are sent
 #: only at the end of the tick. Each node has a turn, and all lanes share another one.
 _TURN_MAX_S: Final = 0.05
+#: A lane's turn ends after this many bytes of arguments. A partition becomes full only at the end
+#: of a tick, so its whole queue would otherwise enter the log at once.
+_LANE_TURN_BYTES: Final = 64 << 10
 #: Commands without keys that a forwarded transaction may contain.
 _HARMLESS: Final = frozenset(
     {"asking", "echo", "ping", "publish", "select", "spublish", "time", "unwatch", "wait"}
@@ -283,19 +287,20 @@ class ForwardExecution:
         # Answer before the sender times out. After a timeout, the sender could not tell its client
         # that the request was not executed.
         timeout_s = self._context.settings.cluster_forward_timeout_ms / 1000
-        patience_s = 0.8 * timeout_s
+        patience_s, size = 0.8 * timeout_s, 0
         while lane.requests and lane.running is None:
             request, arrived_at = lane.requests[0]
             if not _has_room(peer):
                 return
             is_late = count >= _REQUESTS_PER_LOOK and self._executor.is_late()
-            if is_late or lane.advanced_at > until:
+            if is_late or lane.advanced_at > until or size > _LANE_TURN_BYTES:
                 self._is_held_due = True
                 return
             if request.kind is _COMMAND and now - arrived_at >= LEADER_WAIT_SHARE * timeout_s:
                 request.count = LAST_RESORT
             if self._start(peer, request):
                 lane.advanced_at, count = self._context.server.monotonic(), count + 1
+                size += sum(map(len, chain.from_iterable(request.commands)))
             elif now - max(arrived_at, lane.advanced_at) < patience_s:
                 return
             else:

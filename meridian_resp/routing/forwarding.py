@@ -19,7 +19,7 @@ charges of a client's pending requests exceed `CLIENT_BYTES_MAX`, its input is n
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 from attrs import frozen
@@ -165,6 +165,8 @@ class Forwarding:
         self._blocking: dict[Session, Request] = {}
         #: Clients whose next command waits until they have no pending request.
         self._waiting: set[Session] = set()
+        #: Clients whose next command waits for a full partition, in order of arrival.
+        self._without_room: dict[Session, None] = {}
         self.must_retry = False
         self._is_stopping = False
         self._last_number = 0
@@ -298,6 +300,18 @@ class Forwarding:
         if session.forwarded:
             self._waiting.add(session)
             raise NotYet
+
+    def wait_for_room(self, session: Session) -> NoReturn:
+        """Raises NotYet for a command that cannot be forwarded. It runs again at `report_room`."""
+        self._without_room[session] = None
+        raise NotYet
+
+    def report_room(self) -> None:
+        """Must be called when a partition is no longer full."""
+        sessions, self._without_room = self._without_room, {}
+        for session in sessions:
+            session.is_waiting = False
+            self._mark_dirty(session)
 
     def require_no_own_read(self, session: Session, slot: int) -> None:
         """Raises NotYet if the client's last request for a slot is reading this node's copy.
@@ -503,6 +517,7 @@ class Forwarding:
         """Must be called when a client disconnects. Only its blocking request is cancelled."""
         self.end_wait(session)
         self._waiting.discard(session)
+        self._without_room.pop(session, None)
         # Requests refer to their session, so these would be reference cycles.
         session.watch_requests.clear()
         session.replies.ready.clear()

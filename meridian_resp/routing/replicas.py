@@ -169,6 +169,7 @@ class Replicas:
         by_slot: the served partition of each slot. The list object never changes.
         has_changed: leaders or served partitions have changed. The server resets it.
         has_room_again: a partition is no longer full. The server resets it.
+        overfilled: the full partitions that a script without declared keys has written to.
     """
 
     def __init__(
@@ -207,6 +208,7 @@ class Replicas:
         #: Groups that will be served when their waiting entries are applied.
         self._unopened: list[int] = []
         self._full: list[Partition] = []
+        self.overfilled: set[Partition] = set()
         #: The commands that have used a partition in this tick.
         self._uses: list[_Use] = []
 
@@ -473,13 +475,15 @@ class Replicas:
         if self._full:
             for partition in self._full:
                 if partition.is_closed or partition.group.log.waiting_bytes <= bytes_max:
-                    partition.is_full, self.has_room_again = False, True
+                    partition.is_full = partition.group.log.is_full = False
+                    self.has_room_again = True
+                    self.overfilled.discard(partition)
             self._full = [partition for partition in self._full if partition.is_full]
         for write in writes:
             if write.group.log.waiting_bytes > bytes_max:
                 partition = self.served[write.group.number]
                 if not partition.is_full:
-                    partition.is_full = True
+                    partition.is_full = partition.group.log.is_full = True
                     self._full.append(partition)
 
     def _fail(self, failures: list[Failed], refusal: str) -> None:

@@ -474,6 +474,8 @@ class RoutedCommands:
     ) -> Outcome:
         if not _must_run_here(context):
             self._forwarding.require_idle(context.session)
+            if command.is_script and command.is_write and self._replicas.overfilled:
+                self._forwarding.wait_for_room(context.session)
         return command.handler(context, arguments)
 
     def _route_search(self, command: _Command, context: Context, given: list[bytes]) -> Outcome:
@@ -568,6 +570,8 @@ class RoutedCommands:
             if (one.number, is_write) not in self._script_uses:
                 self._replicas.use(client, one, level, is_write)
                 self._script_uses.add((one.number, is_write))
+                if is_write and one.is_full and slot is None:
+                    self._replicas.overfilled.add(one)
                 if is_write and isinstance(client, ProxySession):
                     client.report_write(one, level)
 
@@ -625,6 +629,8 @@ class RoutedCommands:
         keys = [key for spec, given in queue for key in keys_of(spec, split_level(given)[1])]
         if local or not keys or not all(one.is_settled for one in session.watch_requests.values()):
             self._forwarding.require_idle(session)
+        if (local or not keys) and not _must_run_here(context) and self._lacks_room(queue, keys):
+            self._forwarding.wait_for_room(session)
         watched = _watched_versions(session)
         if watched is None:
             session.watch_dirty = True
@@ -664,6 +670,13 @@ class RoutedCommands:
         request = self._forwarding.forward(session, slot, commands, level, is_write, kind, user)
         request.message.watched = watched
         return request
+
+    def _lacks_room(self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]) -> bool:
+        """Returns whether a transaction that cannot be forwarded may add to a full partition."""
+        if not any(spec.flags & WRITING for spec, _ in queue):
+            return False
+        partition = self._served[slot_of(keys[0])] if keys else None
+        return partition.is_full if partition else bool(self._replicas.overfilled)
 
 
 def _leave_to_leader(session: Session) -> None:

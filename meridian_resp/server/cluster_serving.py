@@ -272,6 +272,7 @@ class ClusterServing:
         self._peers.flush()
         if replicas.has_room_again:
             replicas.has_room_again = False
+            self.forwarding.report_room()
             execution.retry_held()
         own = self.connections.own
         if own.requests or own.replies or execution.has_work:

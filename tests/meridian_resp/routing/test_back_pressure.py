@@ -1,0 +1,82 @@
+"""While followers are slow, heavy writers neither fill the log nor shut out other clients."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from trio.abc import Clock
+
+from tests.harness.histories import Error
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
+
+pytestmark = pytest.mark.slow
+
+TAG = f"{{{KEYS[1]}}}"
+VALUE = "v" * 100_000
+SCRIPT = "EVAL redis.call('set',ARGV[1],ARGV[2]) 0"
+
+
+@asynccontextmanager
+async def large_segments() -> AsyncIterator[tuple[JoinedServers, trio.Nursery]]:
+    """With these segments, a partition is full at 1 MB."""
+    storage = {"segment_bytes_override": 64 << 20, "wal_reserve_bytes": 4 << 20}
+    async with joined(4, storage=storage) as servers, trio.open_nursery() as nursery:
+        yield servers, nursery
+        nursery.cancel_scope.cancel()
+
+
+def slow_down(servers: JoinedServers, nursery: trio.Nursery, bytes_per_s: int) -> None:
+    for follower in (2, 3):
+        nursery.start_soon(servers.throttle, 1, follower, bytes_per_s)
+
+
+async def test_other_commands_are_served_during_a_long_copy(autojump_clock: Clock) -> None:
+    async with large_segments() as (servers, nursery):
+        for start in range(0, 6000, 500):
+            fields = [f"{number} {VALUE[:1000]}" for number in range(start, start + 500)]
+            await servers.ask(1, f"HSET {TAG}large {' '.join(fields)}")
+        slow_down(servers, nursery, 1_000_000)
+        copying = servers.connect(1)
+        copying.send(f"COPY {TAG}large {TAG}copy")
+        await trio.sleep(0.2)
+        assert await servers.ask(2, f"SET {TAG}other 1") == "OK"
+        assert await copying.take() == []
+        assert await copying.replies(1) == [1]
+
+
+@pytest.mark.parametrize(
+    ("level", "commands"),
+    [
+        ("QUORUM", [f"SET {TAG}{number} {VALUE}" for number in range(30)]),
+        ("ONE", ["MULTI", f"SET {TAG} {VALUE}", "CLIENT ID", "EXEC"]),
+        ("ONE", [f"{SCRIPT} {TAG} {VALUE}"]),
+        ("ONE", ["MULTI", f"{SCRIPT} {TAG} {VALUE}", "EXEC"]),
+    ],
+    ids=["pipeline", "local EXEC", "script without keys", "both"],
+)
+async def test_the_uncommitted_log_stays_near_its_limit(
+    autojump_clock: Clock, level: str, commands: list[str]
+) -> None:
+    async with large_segments() as (servers, nursery):
+        slow_down(servers, nursery, 5_000_000)
+        log, peak_bytes, replies = servers[1].serving.replicas.served[1].group.log, 0, [0] * 4
+
+        async def write(number: int) -> None:
+            client = servers.connect(1)
+            await client.ask(f"CONSISTENCY {level}")
+            while True:
+                client.send(*commands)
+                for _ in commands:
+                    assert not isinstance(await client.read(), Error)
+                    replies[number] += 1
+                await trio.sleep(0.01)
+
+        for number in range(len(replies)):
+            nursery.start_soon(write, number)
+        for _ in range(120):
+            await trio.sleep(0.01)
+            peak_bytes = max(peak_bytes, log.waiting_bytes)
+        assert peak_bytes < 2 << 20 and min(replies) > 8
