@@ -86,7 +86,11 @@ def value_after(
 
 
 def count_records(
-    old: Live, change: Change, collections: Mapping[int, type[Collection]], *, in_transaction: bool
+    old: Live,
+    change: Entry | Elements,
+    collections: Mapping[int, type[Collection]],
+    *,
+    in_transaction: bool,
 ) -> int:
     """Estimates how many records of elements a change writes in one tick, before it is applied.
 
@@ -96,8 +100,6 @@ def count_records(
         new = change.value
         is_written = isinstance(new, Collection) and not (change.generation or is_small(new, 0))
         return len(new) if is_written else 0
-    if not isinstance(change, Elements):
-        return 0
     if isinstance(old, bytes) or old.kind != change.kind:
         old = Entry(change.kind, collections[change.kind]())
     # A packed value may become too large, and then all its elements get records. If it is too
