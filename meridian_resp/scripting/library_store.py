@@ -38,8 +38,6 @@ logger = logging.getLogger(__name__)
 
 _ATTEMPTS_MAX: Final = 50
 _RETRY_S: Final = 1.0
-#: How long a change waits for earlier ones. Without a quorum, their timeouts would add up.
-_QUEUED_MAX_S: Final = 5.0
 _NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
 _SHARING: Final = "TRYAGAIN The functions or indexes of this node are not in the cluster map yet"
 
@@ -99,6 +97,8 @@ class LibraryStore:
         self._sync = sync
         self._sharing = trio.Lock()
         self._changing = trio.StrictFIFOLock()
+        #: The number of changes that have timed out.
+        self._timeouts = 0
         #: The libraries of the map, and the settings from which they were read.
         self._shared: Sources = {}
         self._settings: Mapping[str, str] = {}
@@ -190,15 +190,16 @@ class LibraryStore:
 
         Otherwise a change whose client has given up could be retried after a later one.
         """
-        with trio.move_on_after(_QUEUED_MAX_S) as waiting:
-            await self._changing.acquire()
-        if waiting.cancelled_caught:
-            raise CommandError("TRYAGAIN An earlier change is still running; nothing was done")
-        try:
-            await self._share_own(port)
-            return await self._commit(port, edit)
-        finally:
-            self._changing.release()
+        timeouts = self._timeouts
+        async with self._changing:
+            if self._timeouts != timeouts:  # or the timeouts of all queued changes would add up
+                raise CommandError("TRYAGAIN An earlier change has timed out; nothing was done")
+            try:
+                await self._share_own(port)
+                return await self._commit(port, edit)
+            except ClusterRequestRefused as refusal:
+                self._timeouts += refusal.is_unknown
+                raise
 
     async def _commit(self, port: ClusterPort, edit: Edit) -> int:
         """Commits an edit, retrying after conflicts; returns the epoch of the resulting map."""

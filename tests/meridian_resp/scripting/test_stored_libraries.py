@@ -29,6 +29,7 @@ from tests.harness.joined_servers import JoinedServers, joined
 from tests.harness.simulated_server import SimulatedServer, line, request
 
 NOT_FOUND = b"-ERR Function not found\r\n"
+TIMEOUT_S = 15
 
 
 def load(result: object, name: str = "f") -> bytes:
@@ -286,7 +287,9 @@ def delay_changes(servers: JoinedServers, autojump_clock: Clock, delays_s: list[
     async def delayed(asked: Request) -> Done:
         if isinstance(asked, ChangeLibraries):
             before = servers.map
-            await trio.sleep(delays_s.pop(0) if delays_s else 0)
+            await trio.sleep(delay_s := delays_s.pop(0) if delays_s else 0)
+            if delay_s == TIMEOUT_S:
+                raise ClusterRequestRefused("TIMEOUT no leader", is_unknown=True)
             if servers.map is not before:
                 raise ClusterRequestRefused(OUTDATED, is_unknown=False)
         return await ask(asked)
@@ -304,12 +307,19 @@ async def test_changes_through_one_node_keep_their_order(autojump_clock: Clock) 
         assert await servers.ask(1, "FCALL f 0") == 2
 
 
-async def test_a_change_does_not_wait_long_for_an_earlier_one(autojump_clock: Clock) -> None:
+async def test_a_long_queue_of_changes_is_served(autojump_clock: Clock) -> None:
     async with sharing_servers() as servers:
-        delay_changes(servers, autojump_clock, [15])
+        delay_changes(servers, autojump_clock, [1] * 20)
+        clients = [servers.connect(1) for _ in range(20)]
+        for client in clients:
+            client.send(load(1))
+        assert [await client.replies(1) for client in clients] == [["f"]] * 20
+
+
+async def test_changes_behind_one_that_times_out_do_not_wait_again(autojump_clock: Clock) -> None:
+    async with sharing_servers() as servers:
+        delay_changes(servers, autojump_clock, [TIMEOUT_S])
         servers.connect(1).send(load(1))
         await trio.sleep(0.1)
         assert (await servers.ask(1, load(2))).endswith("nothing was done")
-        await trio.sleep(15)
-        assert await servers.ask(1, "FCALL f 0") == 1
         assert await servers.ask(1, load(3), "FCALL f 0") == 3
