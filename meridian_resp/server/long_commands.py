@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import gc
 import itertools
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Generator
@@ -46,6 +47,9 @@ if TYPE_CHECKING:
 _COLLECTION_PERIOD_TICKS: Final = 4
 #: Loads that a command may wait for in vain, besides one for each of its keys.
 _WASTED_LOADS_MAX: Final = 3
+#: Input that ends this soon after a command was only half closed, as by `nc -N`. It is no timeout.
+_HALF_CLOSE_S: Final = 0.05
+_POPPING: Final = Flag.BLOCKING | Flag.WRITE
 
 
 class TurnsPort(Protocol):
@@ -144,6 +148,8 @@ class LongCommands:
         if load.job is not None:
             load.job.waiters.append(load.is_needed)
         if not isinstance(missing, NextTick):
+            if not session.loads:
+                session.loading_since_s = self._context.server.monotonic()
             session.loads += (missing.job,)
             self._context.server.change_state(session)
         self.slices.append((session, load))
@@ -169,17 +175,20 @@ class LongCommands:
         number = next(self._numbers)
         return Load(session, missing.load, missing.job, missing.subject, number, blocked)
 
-    def is_pop_delayed(self, session: Session) -> bool:
-        """Returns whether a session's next command may block, and waits for a load or a lock.
+    def abandons_pop(self, session: Session) -> bool:
+        """Returns whether the end of a session's input cancels its next command.
 
-        Its client may leave as if it were blocked, and must then get no element.
+        It cancels a blocking pop that a load or lock delays, because the element would be lost.
         """
         has_next = session.backlog_at < len(session.backlog)
         if not (session.is_waiting and session.loads and has_next):
             return False
+        if self._context.server.monotonic() - session.loading_since_s < _HALF_CLOSE_S:
+            session.loading_since_s = math.inf  # the end is reported again during a second load
+            return False
         _, arguments = split_level(session.backlog[session.backlog_at])
         spec = self._context.commands.find(arguments[0])
-        return spec is not None and Flag.BLOCKING in spec.flags and may_block(spec, arguments)
+        return spec is not None and _POPPING in spec.flags and may_block(spec, arguments)
 
     def forget(self, session: Session) -> None:
         """Stops the work for a session that is being closed."""

@@ -278,15 +278,16 @@ class Reactor:
     def _follow_held(self, session: Session, event: int) -> None:
         """Handles an event of a session that takes no new commands now."""
         is_paused = session.is_waiting and self._keyspace.state.is_paused
-        is_popping = self._long_commands.is_pop_delayed(session)
+        has_ended = event & (HANGUP | PEER_CLOSED)
+        drops_pop = has_ended and self._long_commands.abandons_pop(session)
         # As in Redis, commands that wait for keys or for the end of a pause are dropped.
-        if (event & (HANGUP | PEER_CLOSED) and is_paused) or (event & HANGUP and is_popping):
+        if (has_ended and is_paused) or (event & HANGUP and drops_pop):
             self._output.close_later(session, "client closed connection")
         elif event & HANGUP:
             self._output.hang_up(session, "client closed connection")
         elif event & PEER_CLOSED:
             self._output.watch_for_close(session, is_wanted=False)
-            if session.is_blocked or is_popping:
+            if session.is_blocked or drops_pop:
                 self._turns.end_of_stream(session)
         elif session.is_reading_ahead and not event & WRITABLE:
             self._read_ahead(session)

@@ -188,6 +188,7 @@ class Session:
         "last_command",
         "library_name",
         "library_version",
+        "loading_since_s",
         "loads",
         "local_address",
         "may_read_ahead",
@@ -329,6 +330,8 @@ class Session:
         self.is_waiting = False
         #: The job of each load that the current command has waited for; None for a load without.
         self.loads: tuple[Job | None, ...] = ()
+        #: When the first of these loads began.
+        self.loading_since_s = 0.0
         #: A command has taken long, so other clients are served before the next such command.
         self.owes_turn = False
 

@@ -203,11 +203,14 @@ async def test_a_client_that_receives_a_long_element_is_not_idle(autojump_clock:
 
 @pytest.mark.parametrize("leave", [MemoryClient.end, MemoryClient.reset])
 @pytest.mark.parametrize("obstacle", ["load", "lock"])
-@pytest.mark.parametrize(("pop", "left"), [("BZPOPMIN k 1", 5000), ("ZPOPMIN k", 4999)])
+@pytest.mark.parametrize(
+    ("pop", "waited_s", "left"),
+    [("BZPOPMIN k 1", 1, 5000), ("BZPOPMIN k 1", 0, 4999), ("ZPOPMIN k", 1, 4999)],
+)
 def test_nothing_is_popped_for_a_client_that_left_during_a_load_or_lock(
-    leave: Callable[[MemoryClient], None], obstacle: str, pop: str, left: int
+    leave: Callable[[MemoryClient], None], obstacle: str, pop: str, waited_s: int, left: int
 ) -> None:
-    """A command that cannot block still runs, because Redis would have run it."""
+    """The command still runs if it cannot block, or if the input ends with it."""
     server = SimulatedServer().open()
     members = " ".join(f"{number} m{number}" for number in range(5000))
     server.ask(server.connect(buffer_bytes=1 << 20), f"ZADD k {members}")
@@ -219,7 +222,10 @@ def test_nothing_is_popped_for_a_client_that_left_during_a_load_or_lock(
     leaving.send(line(pop))
     server.tick()
     assert server.session(leaving).is_waiting
+    server.pass_s(waited_s)
     leave(leaving)
+    server.tick()
+    server.pass_s(1)
     server.step()
     assert leaving.is_closed
     assert server.ask(server.connect(), "ZCARD k") == b":%d\r\n" % left
