@@ -67,7 +67,7 @@ class GroupLog:
         offset: entries of the group before this offset in the write-ahead log are obsolete.
         waiting: the entries after `applied`, as bytes.
         waiting_bytes: their size.
-        is_full: set by the leader while so many entries wait that it delays new commands.
+        full_index: `last` when the leader began to delay new commands; 0 while it does not.
     """
 
     __slots__ = (
@@ -80,9 +80,9 @@ class GroupLog:
         "children",
         "cluster",
         "doubted_index",
+        "full_index",
         "group",
         "is_estimate",
-        "is_full",
         "last",
         "last_term",
         "offset",
@@ -109,7 +109,7 @@ class GroupLog:
         self.offset = state.offset
         self.waiting: deque[bytes] = deque()
         self.waiting_bytes = 0
-        self.is_full = False
+        self.full_index = 0
         #: Encoded, because they change in most entries and are seldom read.
         self._counts = COUNTS.pack(*state.counts)
         history = state.history()

@@ -33,8 +33,6 @@ D = TypeVar("D")
 _IDLE_SLICES_MAX: Final = 16
 #: A job pauses while this many of its slices are not committed.
 _UNCOMMITTED_SLICES_MAX: Final = 16
-#: After this many slices in a full log, a job waits until other commands have had their turn.
-_SLICES_WHILE_FULL_MAX: Final = 4
 
 
 class NotInMemory(Exception):
@@ -101,12 +99,10 @@ class Job:
         self.refusal = ""
         #: The log's last index at the start of each recent slice.
         self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
-        self._slices_while_full = 0
 
     def step(self) -> None:
         if self.log is not None:
             self._entries.append(self.log.last)
-            self._slices_while_full = self._slices_while_full + 1 if self.log.is_full else 0
         try:
             next(self._steps)
         except StopIteration as stop:
@@ -134,8 +130,9 @@ class Job:
         if self.is_done:
             return False
         if self.log is not None:
-            must_yield = self.log.is_full and self._slices_while_full >= _SLICES_WHILE_FULL_MAX
-            return must_yield or self._entries[0] > self.log.applied
+            # If the entries that filled the log are applied, it is the jobs that keep it full.
+            keeps_full = 0 < self.log.full_index <= self.log.applied
+            return keeps_full or self._entries[0] > self.log.applied
         return any(job.is_ahead for job in self.lockers)
 
     def cancel(self) -> None:

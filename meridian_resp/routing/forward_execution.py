@@ -15,7 +15,7 @@ its client, except for the commands that scripts call.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Protocol
@@ -63,9 +63,9 @@ _REQUESTS_PER_LOOK: Final = 32
 #: Slow requests end a turn after this time, however few they are. Replies and `RUNNING` are sent
 #: only at the end of the tick. Each node has a turn, and all lanes share another one.
 _TURN_MAX_S: Final = 0.05
-#: A lane's turn ends after this many bytes of arguments. A partition becomes full only at the end
-#: of a tick, so its whole queue would otherwise enter the log at once.
-_LANE_TURN_BYTES: Final = 64 << 10
+#: The lanes of one client run this many bytes of arguments per tick. A partition becomes full only
+#: at the end of a tick, so its whole queue would otherwise enter the log at once.
+_CLIENT_TURN_BYTES: Final = 64 << 10
 #: Commands without keys that a forwarded transaction may contain.
 _HARMLESS: Final = frozenset(
     {"asking", "echo", "ping", "publish", "select", "spublish", "time", "unwatch", "wait"}
@@ -274,33 +274,41 @@ class ForwardExecution:
 
     def _advance_held(self, until: float) -> None:
         self._is_held_due = False
+        sizes = Counter[tuple["Peer", int]]()
         for key, lane in list(self._held.items()):
             self._held[key] = self._held.pop(key)  # the next turn begins where this one ends
-            self._advance(key, lane, until)
+            self._advance(key, lane, until, sizes)
             if lane.advanced_at > until:
                 self.retry_held()
                 return
 
-    def _advance(self, key: _LaneKey, lane: _Lane, until: float) -> None:
-        """Runs the requests of a lane until one must wait, or the time of the tick has passed."""
+    def _advance(
+        self, key: _LaneKey, lane: _Lane, until: float, sizes: Counter[tuple[Peer, int]]
+    ) -> None:
+        """Runs the requests of a lane until one must wait, or its turn is over.
+
+        `sizes` has the bytes that each client has run in this tick.
+        """
         peer, now, count = key[0], self._context.server.monotonic(), 0
         # Answer before the sender times out. After a timeout, the sender could not tell its client
         # that the request was not executed.
         timeout_s = self._context.settings.cluster_forward_timeout_ms / 1000
-        patience_s, size = 0.8 * timeout_s, 0
+        patience_s = 0.8 * timeout_s
         while lane.requests and lane.running is None:
             request, arrived_at = lane.requests[0]
             if not _has_room(peer):
                 return
             is_late = count >= _REQUESTS_PER_LOOK and self._executor.is_late()
-            if is_late or lane.advanced_at > until or size > _LANE_TURN_BYTES:
+            if is_used_up := sizes[key[:2]] > _CLIENT_TURN_BYTES:
+                lane.advanced_at = now  # it must not time out behind its client's other lanes
+            if is_late or is_used_up or lane.advanced_at > until:
                 self._is_held_due = True
                 return
             if request.kind is _COMMAND and now - arrived_at >= LEADER_WAIT_SHARE * timeout_s:
                 request.count = LAST_RESORT
             if self._start(peer, request):
                 lane.advanced_at, count = self._context.server.monotonic(), count + 1
-                size += sum(map(len, chain.from_iterable(request.commands)))
+                sizes[key[:2]] += sum(map(len, chain.from_iterable(request.commands)))
             elif now - max(arrived_at, lane.advanced_at) < patience_s:
                 return
             else:

@@ -475,7 +475,7 @@ class Replicas:
         if self._full:
             for partition in self._full:
                 if partition.is_closed or partition.group.log.waiting_bytes <= bytes_max:
-                    partition.is_full = partition.group.log.is_full = False
+                    partition.is_full, partition.group.log.full_index = False, 0
                     self.has_room_again = True
                     self.overfilled.discard(partition)
             self._full = [partition for partition in self._full if partition.is_full]
@@ -483,7 +483,7 @@ class Replicas:
             if write.group.log.waiting_bytes > bytes_max:
                 partition = self.served[write.group.number]
                 if not partition.is_full:
-                    partition.is_full = partition.group.log.is_full = True
+                    partition.is_full, write.group.log.full_index = True, write.group.log.last
                     self._full.append(partition)
 
     def _fail(self, failures: list[Failed], refusal: str) -> None:

@@ -673,10 +673,12 @@ class RoutedCommands:
 
     def _lacks_room(self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]) -> bool:
         """Returns whether a transaction that cannot be forwarded may add to a full partition."""
-        if not any(spec.flags & WRITING for spec, _ in queue):
-            return False
-        partition = self._served[slot_of(keys[0])] if keys else None
-        return partition.is_full if partition else bool(self._replicas.overfilled)
+        writes = [spec for spec, _ in queue if spec.flags & WRITING]
+        if not keys:
+            has_script = any(Flag.SCRIPT in spec.flags for spec in writes)
+            return has_script and bool(self._replicas.overfilled)
+        partition = self._served[slot_of(keys[0])]
+        return bool(writes and partition and partition.is_full)
 
 
 def _leave_to_leader(session: Session) -> None:

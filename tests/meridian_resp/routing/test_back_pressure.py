@@ -10,7 +10,7 @@ import trio
 from trio.abc import Clock
 
 from tests.harness.histories import Error
-from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 
 pytestmark = pytest.mark.slow
 
@@ -20,10 +20,10 @@ SCRIPT = "EVAL redis.call('set',ARGV[1],ARGV[2]) 0"
 
 
 @asynccontextmanager
-async def large_segments() -> AsyncIterator[tuple[JoinedServers, trio.Nursery]]:
+async def large_segments(**options: int) -> AsyncIterator[tuple[JoinedServers, trio.Nursery]]:
     """With these segments, a partition is full at 1 MB."""
     storage = {"segment_bytes_override": 64 << 20, "wal_reserve_bytes": 4 << 20}
-    async with joined(4, storage=storage) as servers, trio.open_nursery() as nursery:
+    async with joined(4, storage=storage, **options) as servers, trio.open_nursery() as nursery:
         yield servers, nursery
         nursery.cancel_scope.cancel()
 
@@ -35,14 +35,14 @@ def slow_down(servers: JoinedServers, nursery: trio.Nursery, bytes_per_s: int) -
 
 async def test_other_commands_are_served_during_a_long_copy(autojump_clock: Clock) -> None:
     async with large_segments() as (servers, nursery):
-        for start in range(0, 6000, 500):
+        for start in range(0, 8000, 500):
             fields = [f"{number} {VALUE[:1000]}" for number in range(start, start + 500)]
             await servers.ask(1, f"HSET {TAG}large {' '.join(fields)}")
-        slow_down(servers, nursery, 1_000_000)
+        slow_down(servers, nursery, 1_500_000)
         copying = servers.connect(1)
         copying.send(f"COPY {TAG}large {TAG}copy")
         await trio.sleep(0.2)
-        assert await servers.ask(2, f"SET {TAG}other 1") == "OK"
+        assert await servers.ask(1, f"GET {TAG}other") is None
         assert await copying.take() == []
         assert await copying.replies(1) == [1]
 
@@ -51,11 +51,12 @@ async def test_other_commands_are_served_during_a_long_copy(autojump_clock: Cloc
     ("level", "commands"),
     [
         ("QUORUM", [f"SET {TAG}{number} {VALUE}" for number in range(30)]),
+        ("QUORUM", [f"SET {key_in(range(5461), f'{number}-')} {VALUE}" for number in range(30)]),
         ("ONE", ["MULTI", f"SET {TAG} {VALUE}", "CLIENT ID", "EXEC"]),
         ("ONE", [f"{SCRIPT} {TAG} {VALUE}"]),
         ("ONE", ["MULTI", f"{SCRIPT} {TAG} {VALUE}", "EXEC"]),
     ],
-    ids=["pipeline", "local EXEC", "script without keys", "both"],
+    ids=["one slot", "many slots", "local EXEC", "script without keys", "both"],
 )
 async def test_the_uncommitted_log_stays_near_its_limit(
     autojump_clock: Clock, level: str, commands: list[str]
@@ -80,3 +81,17 @@ async def test_the_uncommitted_log_stays_near_its_limit(
             await trio.sleep(0.01)
             peak_bytes = max(peak_bytes, log.waiting_bytes)
         assert peak_bytes < 2 << 20 and min(replies) > 8
+
+
+async def test_a_request_does_not_time_out_behind_those_of_its_client(
+    autojump_clock: Clock,
+) -> None:
+    async with large_segments(cluster_forward_timeout_ms=1000) as (servers, nursery):
+        slow_down(servers, nursery, 1_000_000)
+        keys = [key_in(range(5461), f"{number}-") for number in range(35)]
+        client = servers.connect(1)
+        await client.ask("CONSISTENCY ONE")
+        while not servers[1].serving.replicas.served[1].is_full:
+            await client.ask(f"SET {TAG}filling {VALUE}")
+        replies = await client.pipeline(*[f"SET {key} {VALUE}" for key in keys])
+        assert replies == ["OK"] * len(keys)
