@@ -276,7 +276,8 @@ class ForwardExecution:
         self._is_held_due = False
         sizes = Counter[tuple["Peer", int]]()
         for key, lane in list(self._held.items()):
-            self._held[key] = self._held.pop(key)  # the next turn begins where this one ends
+            if sizes[key[:2]] <= _CLIENT_TURN_BYTES:  # the next turn begins with skipped lanes
+                self._held[key] = self._held.pop(key)
             self._advance(key, lane, until, sizes)
             if lane.advanced_at > until:
                 self.retry_held()

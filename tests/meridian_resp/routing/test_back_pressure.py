@@ -95,3 +95,13 @@ async def test_a_request_does_not_time_out_behind_those_of_its_client(
             await client.ask(f"SET {TAG}filling {VALUE}")
         replies = await client.pipeline(*[f"SET {key} {VALUE}" for key in keys])
         assert replies == ["OK"] * len(keys)
+
+
+async def test_the_slots_of_a_client_take_turns(autojump_clock: Clock) -> None:
+    async with large_segments() as (servers, nursery):
+        slow_down(servers, nursery, 5_000_000)
+        client, stream = servers.connect(1), [f"SET {TAG} {VALUE}"] * 60
+        client.send(*stream, f"INCR {key_in(range(5461), 'other')}", *stream, *stream)
+        began = trio.current_time()
+        assert [await client.read() for _ in range(61)] == ["OK"] * 60 + [1]
+        assert trio.current_time() - began < 2  # all of the stream takes 3.6 s
