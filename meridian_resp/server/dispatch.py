@@ -674,6 +674,7 @@ class Dispatcher:
 
     def _refuse(self, session: Session, runnable: Runnable | None, text: str) -> bytes:
         """Returns an error before execution. In MULTI, it makes EXEC fail."""
+        self._long_commands.forget_loads(session)
         if session.queue is not None:
             session.queue_error = True
         if runnable is not None:

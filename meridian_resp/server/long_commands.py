@@ -150,6 +150,7 @@ class LongCommands:
         if not isinstance(missing, NextTick):
             if not session.loads:
                 session.loading_since_s = self._context.server.monotonic()
+                session.loading_since_tick = self._context.ticks
             session.loads += (missing.job,)
             self._context.server.change_state(session)
         self.slices.append((session, load))
@@ -175,6 +176,12 @@ class LongCommands:
         number = next(self._numbers)
         return Load(session, missing.load, missing.job, missing.subject, number, blocked)
 
+    def forget_loads(self, session: Session) -> None:
+        """Must be called when a command that may have waited for loads is answered."""
+        if session.loads:
+            session.loads = ()
+            self._context.server.change_state(session)
+
     def abandons_pop(self, session: Session) -> bool:
         """Returns whether the end of a session's input cancels its next command.
 
@@ -183,7 +190,10 @@ class LongCommands:
         has_next = session.backlog_at < len(session.backlog)
         if not (session.is_waiting and session.loads and has_next):
             return False
-        if self._context.server.monotonic() - session.loading_since_s < _HALF_CLOSE_S:
+        # A slow tick may have kept the server from seeing the end sooner.
+        is_first_look = self._context.ticks <= session.loading_since_tick + 1
+        waited_s = self._context.server.monotonic() - session.loading_since_s
+        if is_first_look or waited_s < _HALF_CLOSE_S:
             session.loading_since_s = math.inf  # the end is reported again during a second load
             return False
         _, arguments = split_level(session.backlog[session.backlog_at])
@@ -310,6 +320,7 @@ class LongCommands:
                 # skip the command.
                 session.put(reply)
                 session.backlog_at += 1
+                self.forget_loads(session)
                 self._end_tracked(session)
                 self._output.mark_dirty(session)
         self._end_load(turns, load)

@@ -189,6 +189,7 @@ class Session:
         "library_name",
         "library_version",
         "loading_since_s",
+        "loading_since_tick",
         "loads",
         "local_address",
         "may_read_ahead",
@@ -331,7 +332,7 @@ class Session:
         #: The job of each load that the current command has waited for; None for a load without.
         self.loads: tuple[Job | None, ...] = ()
         #: When the first of these loads began.
-        self.loading_since_s = 0.0
+        self.loading_since_s, self.loading_since_tick = 0.0, 0
         #: A command has taken long, so other clients are served before the next such command.
         self.owes_turn = False
 

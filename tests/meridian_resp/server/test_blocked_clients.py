@@ -222,6 +222,7 @@ def test_nothing_is_popped_for_a_client_that_left_during_a_load_or_lock(
     leaving.send(line(pop))
     server.tick()
     assert server.session(leaving).is_waiting
+    server.tick()
     server.pass_s(waited_s)
     leave(leaving)
     server.tick()
@@ -229,3 +230,23 @@ def test_nothing_is_popped_for_a_client_that_left_during_a_load_or_lock(
     server.step()
     assert leaving.is_closed
     assert server.ask(server.connect(), "ZCARD k") == b":%d\r\n" % left
+
+
+@pytest.mark.parametrize("cause", ["slow tick", "refused command"])
+def test_a_delayed_pop_is_served_if_the_input_ends_with_it(cause: str) -> None:
+    server = SimulatedServer().open()
+    members = " ".join(f"{number} m{number}" for number in range(5000))
+    server.ask(server.connect(buffer_bytes=1 << 20), f"ZADD j {members}", f"ZADD k {members}")
+    server = SimulatedServer(files=server.files.process_clone()).open()
+    client, other = server.connect(), server.connect()
+    if cause == "refused command":
+        client.send(line("ZPOPMIN j"))
+        server.tick()
+        server.ask(other, "ACL SETUSER default -zpopmin")
+        assert client.take().startswith(b"-NOPERM")
+    client.send(line("BZPOPMIN k 1") + line("PING"))
+    server.tick()
+    client.end()
+    server.pass_s(1)
+    server.step()
+    assert client.take() == b"*3\r\n$1\r\nk\r\n$2\r\nm0\r\n$1\r\n0\r\n+PONG\r\n"
