@@ -192,7 +192,8 @@ class LibraryStore:
         """
         timeouts = self._timeouts
         async with self._changing:
-            if self._timeouts != timeouts:  # or the timeouts of all queued changes would add up
+            if self._timeouts != timeouts:
+                # Otherwise the timeouts of all queued changes would add up.
                 raise CommandError("TRYAGAIN An earlier change has timed out; nothing was done")
             try:
                 await self._share_own(port)

@@ -521,8 +521,7 @@ class Dispatcher:
                 raise MustWait from None
             outcome = given_up
         if session.loads:
-            session.loads = ()
-            self._conditions.change_state(session)
+            self._long_commands.forget_loads(session)
         if session.tracking is not None:
             track_read(context, session, runnable.spec, arguments)
         if isinstance(outcome, Slices):

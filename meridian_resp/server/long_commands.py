@@ -47,7 +47,8 @@ if TYPE_CHECKING:
 _COLLECTION_PERIOD_TICKS: Final = 4
 #: Loads that a command may wait for in vain, besides one for each of its keys.
 _WASTED_LOADS_MAX: Final = 3
-#: Input that ends this soon after a command was only half closed, as by `nc -N`. It is no timeout.
+#: If the input ends this soon after a load began, the client is assumed to wait for its reply, as
+#: `nc -N` does.
 _HALF_CLOSE_S: Final = 0.05
 _POPPING: Final = Flag.BLOCKING | Flag.WRITE
 
@@ -177,7 +178,7 @@ class LongCommands:
         return Load(session, missing.load, missing.job, missing.subject, number, blocked)
 
     def forget_loads(self, session: Session) -> None:
-        """Must be called when a command that may have waited for loads is answered."""
+        """Clears the loads of a command that has ended, so that the next one starts without."""
         if session.loads:
             session.loads = ()
             self._context.server.change_state(session)
@@ -186,6 +187,7 @@ class LongCommands:
         """Returns whether the end of a session's input cancels its next command.
 
         It cancels a blocking pop that a load or lock delays, because the element would be lost.
+        An early end is recorded in the session, so that it cancels nothing later.
         """
         has_next = session.backlog_at < len(session.backlog)
         if not (session.is_waiting and session.loads and has_next):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 
 from cluster.overview import Event
 from meridian_resp.errors import CommandError
@@ -241,6 +241,14 @@ class ServerPort(Protocol):
         """Stops the server gracefully, after sending pending replies."""
 
 
+class MigratingKeys(NamedTuple):
+    """The keys that one MIGRATE is sending. `is_copy` is its option COPY."""
+
+    database_index: int
+    keys: frozenset[bytes]
+    is_copy: bool
+
+
 class Context:
     """The context of the running command. There is one object per node."""
 
@@ -274,8 +282,7 @@ class Context:
         self.ticks = 0
         #: The client whose script is running. `session` is then that of the script.
         self.script_client: Session | None = None
-        #: What each MIGRATE is sending: database index, keys, and whether it has the option COPY.
-        self.migrating: list[tuple[int, frozenset[bytes], bool]] = []
+        self.migrating: list[MigratingKeys] = []
 
     def begin_tick(self, now_ms: int) -> None:
         """Counts a tick, and sets the time for its commands."""

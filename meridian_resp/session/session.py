@@ -331,7 +331,7 @@ class Session:
         self.is_waiting = False
         #: The job of each load that the current command has waited for; None for a load without.
         self.loads: tuple[Job | None, ...] = ()
-        #: When the first of these loads began.
+        #: When the first of these loads began. The time is infinite if the input ended early.
         self.loading_since_s, self.loading_since_tick = 0.0, 0
         #: A command has taken long, so other clients are served before the next such command.
         self.owes_turn = False

@@ -6,8 +6,8 @@ and its version is still the one that was sent. Otherwise it stays, and the repl
 
 An older value must not reach the target after a newer one whose key was deleted here. So two calls
 never send the same key at once, unless both only copy it. After a timeout, the target may still be
-decoding a large payload. No key is queued behind such a payload, and Meridian's RESTORE drops it
-if the retry finishes first.
+decoding a payload. No key is queued behind a payload of 64 KB or more, and Meridian's RESTORE
+drops an unfinished one if the retry finishes first.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.watches import key_version
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.protocol.replies import OK, Reply, bulks, error, simple
+from meridian_resp.session.context import MigratingKeys
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import CREDENTIALS, Later, Outcome, migrate_options
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
@@ -45,7 +46,7 @@ _SEND_BYTES: Final = 64 << 10
 _LINE_BYTES_MAX: Final = 4096
 #: Keys that are sent before their replies are read, and keys that are encoded in one slice.
 _BATCH_KEYS: Final = 100
-#: A payload of this size is the last one of its batch.
+#: A payload of at least this size is the last one of its batch.
 _LARGE_PAYLOAD_BYTES: Final = 64 << 10
 _FLAGS: Final = ("RW", "access", "delete")
 _AUTHENTICATION: Final = Argument(
@@ -116,7 +117,8 @@ def migrate(context: Context, arguments: list[bytes]) -> Outcome:
     migration = _Migration(context, arguments)
     if context.server.is_in_transaction:
         raise CommandError("ERR MIGRATE is not allowed in a transaction or script")
-    migration.require_unclaimed()  # or the value could be outdated when the other call has ended
+    # Check before encoding, because the other call may delete the key before this one sends it.
+    migration.require_unclaimed()
     if not migration.encode():
         return simple("NOKEY")
     return Later(migration.send, conclude=migration.conclude, guard=migration.claim_keys)
@@ -191,7 +193,7 @@ class _Migration:
         """Keeps other calls from sending the keys. Raises CommandError."""
         self.require_unclaimed()  # two calls may have started in the same tick
         migrating, keys = self._context.migrating, frozenset(copy.key for copy in self._copies)
-        migrating.append(claim := (self._database.index, keys, self._is_copy))
+        migrating.append(claim := MigratingKeys(self._database.index, keys, self._is_copy))
         try:
             yield
         finally:
