@@ -769,6 +769,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The events of each key keep their order, and SET does not read the old value.",
     ),
     KnownDifference(
+        "repeated lookups",
+        "keymiss notifications; keyspace_hits and keyspace_misses of INFO",
+        "reports each lookup of a command once",
+        "reports the lookups again if the command must wait for work on a large collection",
+        "Such a command starts again when its data is ready. Events of changes are sent once.",
+    ),
+    KnownDifference(
         "cluster-publish-limit",
         "PUBLISH, SPUBLISH and keyspace notifications on a node of a cluster",
         "queue any amount of messages for other nodes",
