@@ -182,7 +182,8 @@ class Parameters(StorageParameters):
     client_query_buffer_limit_bytes: int = memory(
         "client-query-buffer-limit", 1024 * _MEGABYTE, _MEGABYTE, Section.LIMITS,
         "Largest incomplete command that is buffered for a client. Beyond it the connection is"
-        " closed. A client that reads no replies can also send this much before it must wait.",
+        " closed. A client that waits for keys or reads no replies can also send this much before"
+        " it must wait.",
     )
     tracking_table_max_keys: int = integer("tracking-table-max-keys", 1_000_000, 0, INT64_MAX,
         Section.LIMITS, "Keys tracked for client-side caching. 0 means no limit.")

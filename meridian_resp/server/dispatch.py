@@ -235,7 +235,7 @@ class Dispatcher:
     def end_long(self, session: Session) -> None:
         """Must be called when a session's long command has ended."""
         session.is_busy = session.is_blocked = session.must_finish = False
-        session.is_blocked_elsewhere = False
+        session.is_blocked_here = session.is_blocked_elsewhere = False
         session.loads = ()
         self._conditions.change_state(session)
 
@@ -372,7 +372,7 @@ class Dispatcher:
         session.is_busy = True
         self._conditions.change_state(session)
         if isinstance(outcome, WaitForKeys):
-            session.is_blocked = True
+            session.is_blocked = session.is_blocked_here = True
             return
         needs_sync = self._router is None and session in self.must_sync
         if needs_sync and isinstance(outcome, Later) and outcome.conclude:  # it may write later

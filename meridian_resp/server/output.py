@@ -5,7 +5,9 @@ closed at its end, so the parts that reply to clients do not depend on the react
 
 **Reading ahead.** The commands of a client wait while it has too many unsent replies. But many
 clients read no reply until they have sent their whole pipeline. To avoid a deadlock, the reactor
-still reads their input, and keeps it in `Session.unparsed`.
+still reads their input, and keeps it in `Session.unparsed`. It does the same for a client that
+waits for keys, because the end of its input arrives only after all its data. Otherwise a client
+that has left would stay blocked, and its pop would remove an element.
 """
 
 from __future__ import annotations
@@ -282,12 +284,12 @@ class Output:
         wants_read = not is_held and self.may_run(session)
         if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
             session.is_writing, session.is_reading = wants_write, False
-            session.is_reading_ahead = False
             self.watch_for_close(session, is_wanted=True)
             return
         if wants_read and session.unparsed:
             wants_write = True  # gives the session a turn even if its socket has no input
-        is_ahead = wants_write and not wants_read and self._must_read_ahead(session)
+        is_ahead = wants_write and not (wants_read or self.may_run(session))
+        is_ahead = is_ahead and _may_read_ahead(session)
         is_same = wants_write == session.is_writing and wants_read == session.is_reading
         if is_same and is_ahead == session.is_reading_ahead:
             return
@@ -297,12 +299,14 @@ class Output:
             events = (READABLE if wants_read or is_ahead else 0) | (WRITABLE if wants_write else 0)
             self._io.modify(session.fd, events)
 
-    def _must_read_ahead(self, session: Session) -> bool:
-        is_allowed = session.may_read_ahead and session.parser.authenticated
-        return is_allowed and not (session.is_closing or self.may_run(session))
-
     def watch_for_close(self, session: Session, *, is_wanted: bool) -> None:
-        """Sets whether to report that a blocked client has closed its connection."""
+        """Sets whether to report that a blocked or waiting client has closed its connection."""
+        may_pop = session.is_blocked and (session.is_blocked_here or session.is_blocked_elsewhere)
+        session.is_reading_ahead = is_wanted and may_pop and _may_read_ahead(session)
         if session.fd >= 0 and not session.has_hung_up:
             events = (PEER_CLOSED if is_wanted else 0) | (WRITABLE if session.is_writing else 0)
-            self._io.modify(session.fd, events)
+            self._io.modify(session.fd, events | (READABLE if session.is_reading_ahead else 0))
+
+
+def _may_read_ahead(session: Session) -> bool:
+    return session.may_read_ahead and session.parser.authenticated and not session.is_closing

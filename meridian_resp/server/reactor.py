@@ -324,7 +324,7 @@ class Reactor:
             return data  # no more data, or an error that will be reported again
 
     def _read_ahead(self, session: Session) -> None:
-        """Buffers the input of a client that does not read its replies; see output.py."""
+        """Buffers the input of a client that waits for keys or reads no replies; see output.py."""
         try:
             data = session.connection.recv(self._settings.turn_bytes_max)
         except BlockingIOError:

@@ -163,6 +163,7 @@ class Session:
         "is_authenticated",
         "is_blocked",
         "is_blocked_elsewhere",
+        "is_blocked_here",
         "is_busy",
         "is_closing",
         "is_direct",
@@ -317,6 +318,8 @@ class Session:
         #: The current command waits for elements of a key or for replicas, so it is dropped if
         #: the client disconnects.
         self.is_blocked = False
+        #: It waits for keys on this node.
+        self.is_blocked_here = False
         #: The blocking command was forwarded, so its leader may have popped an element already.
         self.is_blocked_elsewhere = False
         #: The current command takes several ticks, and must finish even if the input ends.

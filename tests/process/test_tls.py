@@ -10,6 +10,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import cast
 
 import pytest
 import redis
@@ -178,6 +179,15 @@ def test_a_blocked_client_that_half_closes_pops_nothing(port: int, ours: Credent
         assert b"job" not in wire.read(100)
     with connect(port, ours.client_context()) as wire:
         assert (wire.ask("RPUSH jobs job"), wire.ask("LLEN jobs")) == (b":1", b":1")
+
+
+def test_a_closing_alert_behind_a_pipeline_ends_a_pop(port: int, ours: Credentials) -> None:
+    with connect(port, ours.client_context()) as wire:
+        wire.send("PING", "BLPOP tasks 0", "PING")
+        assert wire.reply() == b"+PONG"
+        wire.socket = cast(ssl.SSLSocket, wire.socket).unwrap()  # waits for the server's alert
+        with connect(port, ours.client_context()) as other:
+            assert (other.ask("RPUSH tasks job"), other.ask("LLEN tasks")) == (b":1", b":1")
 
 
 def test_a_new_client_can_kill_a_script(port: int, ours: Credentials) -> None:

@@ -89,6 +89,21 @@ async def test_input_that_was_read_ahead_runs_after_a_reset(
     assert await servers.ask(1, f"GET {C}") == "400"
 
 
+@pytest.mark.parametrize("number", [1, 2, 4])
+async def test_a_pop_with_a_long_pipeline_behind_it_ends_with_its_client(
+    servers: JoinedServers, number: int, autojump_clock: Clock
+) -> None:
+    client = servers.connect(number)
+    client.socket.connection.buffer_bytes = 1 << 16
+    client.send(f"BLPOP {A} 0", *[f"ECHO {'v' * 2000}"] * 400)
+    await trio.sleep(1)
+    client.socket.end()
+    await trio.sleep(1)
+    await servers.ask(1, f"RPUSH {A} job")
+    await trio.sleep(1)
+    assert await servers.ask(1, f"LRANGE {A} 0 -1") == ["job"]
+
+
 async def test_a_pop_is_forwarded_although_the_input_ends_in_its_tick(
     servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:

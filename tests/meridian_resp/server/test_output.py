@@ -149,6 +149,29 @@ def test_reading_ahead_begins_after_a_blocking_command() -> None:
     assert drain(server, client).endswith(expected)
 
 
+def test_a_blocked_client_with_a_long_pipeline_pops_nothing_after_it_has_left() -> None:
+    """The end of its input cannot arrive before the commands behind the pop are read."""
+    server, client = with_big_value()
+    client.send(line("BLPOP list 0"))
+    send_echoes(client, 100)
+    client.end()
+    server.step()
+    assert server.ask(server.connect(), "RPUSH list job", "LLEN list") == b":1\r\n:1\r\n"
+    assert client.is_closed
+
+
+def test_the_input_of_a_blocked_client_is_buffered_up_to_the_limit() -> None:
+    server, client = with_big_value(client_query_buffer_limit_bytes=1 << 20)
+    client.send(line("BLPOP list 0"))
+    expected = send_echoes(client, 400)
+    server.step()
+    assert 2_500_000 < len(client.connection.waiting) < 3_000_000
+    assert not server.io.interest(client) & READABLE
+    server.ask(server.connect(), "RPUSH list job")
+    assert drain(server, client) == request("list", "job") + expected
+    assert server.io.interest(client) == READABLE
+
+
 def test_nothing_is_read_ahead_before_authentication() -> None:
     server, client = with_big_value(requirepass=b"p")
     client.send(b"HELLO\r\n" * 50_000)
