@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 #: Each term of each group takes about 25 bytes in a probe and in the manifest, and 250 in memory.
 TRIMMED_TERMS_MAX = 32
+#: The applied entries of older terms are given up, even if the backlog still has them. Elections
+#: write so little that it could hold millions, and each flush stores all terms in the manifest.
+READABLE_TERMS_MAX = 1000
 
 _unpack = HEADER.unpack_from
 _EFFECTS = int(EntryKind.EFFECTS)
@@ -177,6 +180,9 @@ class GroupLog:
             self._terms.append(term)
             self._first_writes.append(FirstWrite(term))
             self.last_term = term
+            if len(self._terms) > READABLE_TERMS_MAX:
+                oldest = min(self._indexes[-READABLE_TERMS_MAX], self.applied)
+                self.forget(max(oldest, self.start))
         if kind != _EFFECTS:
             self._note_change(kind, index, entry)
         elif (write := self._first_writes[-1]) and not write.at:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from cluster.errors import OptionError
+from storage.group_log import READABLE_TERMS_MAX
 
 
 @attrs.frozen(kw_only=True)
@@ -35,7 +36,7 @@ class ReplicationOptions:
     """Size limit for the part of a log tail that a peer has not acknowledged yet."""
     uncommitted_bytes_max: int = 1 << 20
     """Size limit for the uncommitted entries of one partition; beyond it, writes wait."""
-    probe_terms_max: int = 1000
+    probe_terms_max: int = READABLE_TERMS_MAX
     """Number of recent terms that a probe lists to find where two logs match."""
     is_fsync_always: bool = False
     """Acknowledge entries only after an fsync (`appendfsync always`)."""

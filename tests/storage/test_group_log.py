@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from storage.entry_format import EntryKind, encode_effects, encode_empty, encode_entry
 from storage.errors import CorruptionError
-from storage.group_log import TRIMMED_TERMS_MAX, GroupLog
+from storage.group_log import READABLE_TERMS_MAX, TRIMMED_TERMS_MAX, GroupLog
 from storage.group_state import decode_state, encode_state
 
 TERMS = st.lists(st.integers(1, 5), max_size=12).map(sorted)
@@ -119,6 +119,20 @@ def test_the_history_has_the_newest_trimmed_terms(terms: list[int], data: st.Dat
     later = [(index, term) for index, term in whole if index > start]
     assert log.terms(100) == [(start, [0, *terms][start]), *later]
     assert log.history(100) == whole[-(TRIMMED_TERMS_MAX + 1 + len(later)) :]
+
+
+@pytest.mark.parametrize("applied_max", [10, 3 * READABLE_TERMS_MAX])
+def test_elections_without_writes_do_not_grow_the_state_forever(applied_max: int) -> None:
+    """They fill no segments, so the backlog does not trim the log. Waiting entries must stay."""
+    log, last = GroupLog(1), 3 * READABLE_TERMS_MAX
+    for index in range(1, last + 1):
+        log.add(encode_empty(1, index, index, 0))
+        log.take(min(index, applied_max))
+    log.check_invariants()
+    newest = range(last - READABLE_TERMS_MAX + 1, last + 1)
+    assert log.terms(READABLE_TERMS_MAX) == [(index, index) for index in newest]
+    assert log.start == min(newest[0], applied_max)
+    assert len(restarted(log).history(last)) <= READABLE_TERMS_MAX + TRIMMED_TERMS_MAX
 
 
 @pytest.mark.parametrize("trimmed", [[(1, 1)], [(4, 2)], [(2, 1), (1, 2)], [(1, 2), (2, 2)]])
