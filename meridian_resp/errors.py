@@ -56,6 +56,10 @@ EXEC_WITHOUT_MULTI: Final = "ERR EXEC without MULTI"
 DISCARD_WITHOUT_MULTI: Final = "ERR DISCARD without MULTI"
 WATCH_IN_MULTI: Final = "ERR WATCH inside MULTI is not allowed"
 NOT_IN_MULTI: Final = "ERR Command not allowed inside a transaction"
+NO_KEYSPACE_IDS: Final = (
+    "ERR This data directory cannot be flushed again: its 4 billion keyspace ids are used up. "
+    "Take a backup with meridian-ctl, and restore it to a server with a new directory."
+)
 MALFORMED_REPLY: Final = "ERR Another node has sent a malformed reply"
 
 COPY_IN_CLUSTERS: Final = "ERR Copying to another database is not allowed in cluster mode"

@@ -14,7 +14,7 @@ from meridian_resp.commands.arguments import (
     integer_argument,
 )
 from meridian_resp.commands.declarations import integer, word
-from meridian_resp.errors import DB_INDEX, SYNTAX, CommandError, not_in_clusters
+from meridian_resp.errors import DB_INDEX, NO_KEYSPACE_IDS, SYNTAX, CommandError, not_in_clusters
 from meridian_resp.keyspace.glob import Matcher, matcher
 from meridian_resp.keyspace.jobs import finish
 from meridian_resp.keyspace.kinds import TYPE_NAMES
@@ -283,6 +283,8 @@ def check_flush_arguments(arguments: list[bytes]) -> None:
 
 def _flush(context: Context, databases: Sequence[Database]) -> None:
     keyspace = context.keyspace
+    if not keyspace.numbered.has_ids_left:
+        raise CommandError(NO_KEYSPACE_IDS)
     if keyspace.numbered.databases[0] in databases:  # as in RediSearch; never in a cluster
         keyspace.numbered.indexes.set({})
     # An empty database keeps its keyspace id: test suites flush all sixteen all the time.

@@ -49,6 +49,8 @@ from storage.records import version_of
 
 #: How many milliseconds of versions are reserved in advance.
 CEILING_AHEAD_MS: Final = 10_000
+#: Keyspace ids have 32 bits. Those above this one are left for snapshots and added databases.
+FLUSH_ID_MAX: Final = 0xFF00_0000
 
 
 class TooFewDatabases(StorageError):
@@ -270,7 +272,10 @@ class NumberedDatabases:
             counts = {d.keyspace_id: (d.count, d.expiring) for d in self.databases if d.count}
             batch.entries.append((COUNTS_KEY, encode_counts(self._state.version, counts)))
         if self._state.version >= self.ceiling:
-            ceiling = self._state.version + (CEILING_AHEAD_MS << 16)
+            # Based on the clock, because a start continues at the ceiling. Otherwise each quick
+            # restart would move the versions further ahead.
+            ahead = (self._state.now_ms + CEILING_AHEAD_MS) << 16
+            ceiling = max(ahead, self._state.version + (1 << 16))
             batch.entries.append((CLOCK_KEY, encode_number(self._state.version, ceiling)))
         else:
             ceiling = self.ceiling
@@ -318,6 +323,11 @@ class NumberedDatabases:
         self._end_tick()
 
     # --- whole databases ---
+
+    @property
+    def has_ids_left(self) -> bool:
+        """Whether `renew_ids` may be called."""
+        return self._next_keyspace_id <= FLUSH_ID_MAX
 
     def renew_ids(self, databases: list[Database]) -> None:
         """Gives emptied databases new keyspace ids. The record lists the ids of all databases."""

@@ -8,7 +8,9 @@ from typing import Any
 import hiredis
 import pytest
 
+from meridian_resp.keyspace.numbered import FLUSH_ID_MAX
 from meridian_resp.keyspace.scanning import EXAMINED_MAX
+from meridian_resp.keyspace.system_records import KEYSPACES_KEY, encode_keyspaces
 from meridian_resp.protocol.replies import encode
 from meridian_resp.session.outcomes import Slices, run_to_end
 from tests.harness.command_runner import CommandRunner
@@ -230,6 +232,16 @@ def test_flushdb_empties_only_the_selected_database(runner: CommandRunner, mode:
 def test_flushall_empties_every_database(runner: CommandRunner, mode: str) -> None:
     assert runner.run(f"FLUSHALL {mode}") == OK
     assert [database.count for database in runner.keyspace.databases] == [0] * 16
+
+
+def test_a_flush_is_refused_before_the_keyspace_ids_overflow() -> None:
+    store = CommandRunner().store
+    store.records[KEYSPACES_KEY] = encode_keyspaces(1, range(16), FLUSH_ID_MAX)
+    runner = CommandRunner(store)
+    assert [runner.run(call) for call in ("SET k old", "FLUSHDB", "SET k new")] == [OK] * 3
+    for call in "FLUSHDB", "FLUSHALL":
+        assert runner.run(call).startswith(b"-ERR This data directory cannot be flushed again")
+    assert CommandRunner(store).run("GET k") == b"$3\r\nnew\r\n"
 
 
 def test_flushing_nothing_writes_nothing() -> None:

@@ -122,6 +122,18 @@ def test_the_ceiling_is_logged_before_versions_reach_it() -> None:
     assert 100 * 1000 // CEILING_AHEAD_MS <= with_ceiling <= 11
 
 
+def test_quick_restarts_do_not_move_the_versions_ever_further_ahead() -> None:
+    """Point-in-time recovery takes the version of a write for its time."""
+    store, last = MemoryStore(), 0
+    for now_ms in range(NOW_MS, NOW_MS + 20_000, 1000):
+        keyspace = opened(store, now_ms=now_ms)
+        put(keyspace, keyspace.databases[0], b"k", b"v")
+        keyspace.commit()
+        before, last = last, stored(store, b"k").version
+        assert last > before
+        assert last >> 16 <= now_ms + CEILING_AHEAD_MS
+
+
 def test_counts_are_written_in_the_batch_that_changed_them() -> None:
     store = MemoryStore()
     keyspace = opened(store)
