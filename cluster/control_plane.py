@@ -74,6 +74,7 @@ _ORPHANED_KEYS: Final = (
 class ControlPlane:
     def __init__(self, state: ControlState, records: Sequence[Record]) -> None:
         self.state = state
+        state.outbox.saves.count_recovered(records)
         self.heartbeats = Heartbeats(state.own_id, state.options.phi, state.now)
         self._old_copies = OldCopies(state, records)
         self._duplicates = Duplicates(state)

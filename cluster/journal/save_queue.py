@@ -58,6 +58,10 @@ class SaveQueue:
         assert records
         self._grown_bytes += self._push(_Save(records, on_durable))
 
+    def count_recovered(self, records: Sequence[Record]) -> None:
+        """Counts the journal's records as growth, or a node that restarts often never rewrites."""
+        self._grown_bytes += _Save(records, None).size_bytes
+
     def when_durable(self, action: OnDurable, now: float) -> None:
         """Calls `action` when everything added so far is durable, possibly at once."""
         if self._saves:

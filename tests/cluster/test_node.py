@@ -15,7 +15,7 @@ from attrs import evolve
 
 from cluster.errors import ClusterError, ClusterStopped
 from cluster.identity import Endpoint
-from cluster.journal.file_format import HEADER_BYTES
+from cluster.journal.file_format import HEADER_BYTES, file_number
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.reserve import RESERVE_BYTES
 from cluster.journal.state_directory import open_state
@@ -112,6 +112,21 @@ async def test_a_compacted_journal_replaces_the_old_one(tmp_path: Path) -> None:
     async with running(options, files.crash_clone(Random(1), "dropped")) as node:
         await until(lambda: node.map() and node.map().settings == before[2])
         assert (node.own_id, node.map().cluster) == before[:2]
+
+
+async def test_a_node_that_restarts_often_compacts_its_journal(tmp_path: Path) -> None:
+    options = evolve(options_for(tmp_path), control=ControlOptions(journal_rewrite_bytes=20_000))
+    files, restarts = CrashableFileSystem(), 4
+    async with running(options, files) as node:
+        await node.request(Form())
+    for _ in range(restarts):
+        files = files.crash_clone(Random(1), "dropped")
+        async with running(options, files) as node:
+            await until(node.map)
+            for number in range(20):
+                await node.request(SetSetting("last", str(number).zfill(400)))
+    # Each start copies the journal to a file with the next number, and so does each compaction.
+    assert max(filter(None, map(file_number, files.names()))) > 1 + restarts
 
 
 async def test_two_nodes_meet_change_the_map_and_part(tmp_path: Path) -> None:
