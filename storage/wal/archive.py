@@ -169,11 +169,26 @@ class FlushedSegments:
             OSError: a file could not be read or written.
         """
         now_s = self._unix_ms() / 1000
+        # The temporary name has no time, so the attempt after a crash replaces the file.
+        temporary = temporary_name(name)
+        try:
+            self._compress(name, archive, temporary)
+        except OSError:
+            # If the archive's disk is full, no copy may succeed before these are removed.
+            with contextlib.suppress(OSError):
+                archive.unlink(temporary)
+            with contextlib.suppress(OSError):
+                self._remove_expired(archive, now_s)
+            raise
+        stamp = time.strftime(_TIME_FORMAT, time.gmtime(now_s))
+        archive.rename(temporary, f"{name.removesuffix('.wal')}_{stamp}{SUFFIX}")
+        archive.sync_dir()
+        self._remove_expired(archive, now_s)
+
+    def _compress(self, name: str, archive: FileSystem, target: str) -> None:
         size = self._files.size(name)
         compressor = zlib.compressobj(6, zlib.DEFLATED, GZIP_WINDOW_BITS)
-        # The temporary name has no time, so failed attempts overwrite each other.
-        temporary = temporary_name(name)
-        file = archive.create(temporary)
+        file = archive.create(target)
         try:
             for start in range(0, size, _CHUNK_BYTES):
                 chunk = self._files.read(name, start, _CHUNK_BYTES)
@@ -186,11 +201,10 @@ class FlushedSegments:
             file.sync()
         finally:
             file.close()
-        stamp = time.strftime(_TIME_FORMAT, time.gmtime(now_s))
-        archive.rename(temporary, f"{name.removesuffix('.wal')}_{stamp}{SUFFIX}")
-        archive.sync_dir()
-        for expired in _expired(archive.names(), now_s, self._options.wal_archive_days * _DAY_S):
-            archive.unlink(expired)
+
+    def _remove_expired(self, archive: FileSystem, now_s: float) -> None:
+        for name in _expired(archive.names(), now_s, self._options.wal_archive_days * _DAY_S):
+            archive.unlink(name)
 
 
 def _expired(names: Iterable[str], now_s: float, retention_s: float) -> list[str]:

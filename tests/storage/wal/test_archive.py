@@ -148,13 +148,26 @@ async def test_segment_stays_until_it_is_archived(
         assert directory.segments() == [1, 2, 3]
         assert directory.flushed.waiting == 2 and 5 < directory.flushed.failures < 20
         assert "2 log segments could not be archived: [Errno 28] No space left" in caplog.text
-        assert len(directory.archive.names()) == 1, "one file is left by all attempts"
+        assert directory.archive.names() == []
         fault.active = False
         await trio.sleep(100)
         assert directory.segments() == [3]
         assert directory.flushed.waiting == directory.flushed.dropped == 0
         assert len(directory.archive.names()) == 2
         nursery.cancel_scope.cancel()
+
+
+async def test_a_full_archive_makes_room_by_removing_its_expired_copies() -> None:
+    directory = Directory(1)
+    archive = directory.archive
+    for day in range(10, 22):
+        archive.create(f"segment_0000000000_202512{day}T000000Z.wal.gz")
+    fault = archive.on_call = FailWhile(errno.ENOSPC, lambda call, name: call == "append")
+    for _ in range(3):
+        assert not await directory.flushed.step()
+    assert [int(name[25:27]) for name in archive.names()] == [*range(16, 22)]
+    fault.active = False
+    assert await directory.flushed.step()
 
 
 async def test_oldest_segments_go_unarchived_beyond_the_bound(
