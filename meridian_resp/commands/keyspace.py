@@ -287,10 +287,10 @@ def _flush(context: Context, databases: Sequence[Database]) -> None:
         raise CommandError(NO_KEYSPACE_IDS)
     if keyspace.numbered.databases[0] in databases:  # as in RediSearch; never in a cluster
         keyspace.numbered.indexes.set({})
-    # An empty database keeps its keyspace id: test suites flush all sixteen all the time.
+    # An emptied database keeps its keyspace id: test suites flush all sixteen all the time.
     filled = []
     for database in databases:
-        if database.may_have_keys:
+        if database.needs_flush:
             filled.append(database)
         else:  # as in Redis, tracking clients get an invalidation anyway
             for observer in keyspace.state.observers or ():

@@ -72,6 +72,7 @@ class Database:
         "changed",
         "cold",
         "count",
+        "emptied_id",
         "expiring",
         "hot",
         "index",
@@ -95,6 +96,8 @@ class Database:
         self.index = index
         #: Part of the storage keys of its records. FLUSHDB and SWAPDB change it.
         self.keyspace_id = keyspace_id
+        #: The keyspace id from its last flush, unless a restore has begun a draft since.
+        self.emptied_id: int | None = None
         #: Records of this tick. Databases without a log share one batch.
         self.batch = batch
         #: The log of a partition in a cluster.
@@ -123,6 +126,11 @@ class Database:
     def may_have_keys(self) -> bool:
         """False if there is certainly no key. The `count` of a partition can be too low."""
         return self.count > 0
+
+    @property
+    def needs_flush(self) -> bool:
+        """False if a flush would remove nothing. A draft has no key, but may fill the disk."""
+        return self.count > 0 or self.keyspace_id != self.emptied_id
 
     @property
     def expects_keys(self) -> bool:

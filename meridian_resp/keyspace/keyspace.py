@@ -566,7 +566,7 @@ class Keyspace:
     def flush(self, *databases: Database) -> None:
         """Empties databases by giving them new keyspace ids. Cached values are freed in slices."""
         if self.partitions is not None and self.partitions.whole in databases:
-            databases = tuple([part for part in self.partitions.led if part.may_have_keys])
+            databases = tuple([part for part in self.partitions.led if part.needs_flush])
         for database in databases:
             for observer in self.state.observers or ():
                 observer.emptying(database, None)
@@ -581,6 +581,8 @@ class Keyspace:
                 database.is_flushed = True
         if numbered := [database for database in databases if database.log is None]:
             self.numbered.renew_ids(numbered)
+        for database in databases:
+            database.emptied_id = database.keyspace_id
 
     def enter_reported(self, reported: Iterable[tuple[bytes, int]]) -> None:
         """Adds expired records found by compaction, as (storage key, version), to the expiry

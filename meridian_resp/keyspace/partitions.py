@@ -99,6 +99,10 @@ class NodeDatabase(Database):
         return any(part.may_have_keys for part in self._partitions.led)
 
     @property
+    def needs_flush(self) -> bool:
+        return any(part.needs_flush for part in self._partitions.led)
+
+    @property
     def expects_keys(self) -> bool:
         return any(part.expects_keys for part in self._partitions.led)
 

@@ -190,6 +190,7 @@ def restore_elements(context: Context, arguments: list[bytes]) -> Reply:
         draft = _new_version(context)
         marker = draft_marker(draft, context.now_ms + _DRAFT_LIFE_MS)
         context.database.batch.put(_marker_key(context, key, draft), marker)
+        context.database.emptied_id = None
     elif not _has_draft(context, key, draft):
         raise CommandError(_NO_DRAFT)
     _write(context, key, draft, elements)

@@ -244,10 +244,26 @@ def test_a_flush_is_refused_before_the_keyspace_ids_overflow() -> None:
     assert CommandRunner(store).run("GET k") == b"$3\r\nnew\r\n"
 
 
-def test_flushing_nothing_writes_nothing() -> None:
+def test_flushing_again_writes_nothing() -> None:
     runner = CommandRunner()
-    assert (runner.run("FLUSHALL"), runner.run("FLUSHDB")) == (OK, OK)
-    assert runner.store.batches == []
+    assert [runner.run(call) for call in ("FLUSHALL", "FLUSHALL", "FLUSHDB")] == [OK] * 3
+    assert len(runner.store.batches) == 1
+
+
+@pytest.mark.parametrize("between", ["", "restart", "SWAPDB 0 1"])
+def test_a_flush_gives_up_the_draft_of_an_interrupted_restore(between: str) -> None:
+    """The database has no key, but the draft may fill the disk."""
+    runner = CommandRunner()
+    runner.run("FLUSHALL")
+    draft = parsed(runner.run("MERIDIAN RESTORE-ELEMENTS k 0 \x01field value"))
+    assert isinstance(draft, int)
+    keyspace_id = runner.database.keyspace_id
+    if between == "restart":
+        runner = CommandRunner(runner.store)
+    elif between:
+        assert runner.run(between) == OK
+    assert runner.run("FLUSHALL") == OK
+    assert keyspace_id not in runner.keyspace.numbered.live_keyspace_ids
 
 
 def test_flushall_writes_no_more_records_than_flushdb(runner: CommandRunner) -> None:

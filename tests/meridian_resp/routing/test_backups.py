@@ -279,6 +279,18 @@ async def test_a_key_is_not_created_without_its_elements(
     assert await client.ask(f"EXISTS {TAG}") == 0
 
 
+async def test_a_flush_gives_up_a_draft_in_an_emptied_partition(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    record, elements = await large_value(servers, f"HSET {TAG} {FIELDS}")
+    client = connect(servers, 4)
+    await client.ask("FLUSHALL")
+    draft = await client.ask(request("MERIDIAN", "RESTORE-ELEMENTS", TAG, 0, *elements))
+    await client.ask("FLUSHALL")
+    reply = await client.ask(request("MERIDIAN", "RESTORE-KEY", TAG, draft, record))
+    assert "are gone" in str(reply)
+
+
 async def test_a_draft_that_lacks_elements_does_not_become_a_key(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
