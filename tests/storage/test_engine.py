@@ -125,6 +125,17 @@ async def test_closing_syncs_and_reopening_finds_everything(
         assert expected == versions(engine)
 
 
+async def test_a_power_failure_after_closing_loses_nothing(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files, FsyncPolicy.NO) as engine:
+        await trio.testing.wait_all_tasks_blocked()
+        assert put(engine, 1) > engine.synced_offset
+    async with running(files.crash_clone(Random(1), "dropped")) as engine:
+        assert len(versions(engine)) == 1
+
+
 async def test_segments_become_tables(autojump_clock: trio.testing.MockClock) -> None:
     """Full segments are flushed and removed; reads go on through tables; flush() empties all."""
     files = CrashableFileSystem()

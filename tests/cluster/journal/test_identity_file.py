@@ -12,7 +12,10 @@ from cluster.journal.identity_file import (
     Identity,
     decode_identity,
     encode_identity,
+    new_identity,
+    next_generation,
     read_identity,
+    write_identity,
 )
 from cluster.journal.state_directory import open_state
 from storage.codec import checksum
@@ -110,3 +113,14 @@ def test_no_generation_is_used_twice() -> None:
             ]
             assert found.generation.number > max(boots, default=0)
             assert boots or not used, f"call {number}, {mode}: the id was forgotten"
+
+
+def test_the_identity_is_not_replaced_by_a_file_that_is_not_durable() -> None:
+    """The kernel may write the directory before the content of the file."""
+    files, former = CrashableFileSystem(), new_identity(Random(1))
+    write_identity(files, former)
+    files.on_call = FailWhile(errno.EIO, lambda operation, _: operation == "sync")
+    with pytest.raises(OSError):
+        write_identity(files, next_generation(former, Random(2)))
+    files.sync_dir()
+    assert read_identity(files.crash_clone(Random(1), "dropped")) == former

@@ -20,6 +20,7 @@ from cluster.journal.state_directory import (
 from storage.errors import CorruptionError
 from tests.harness.crashable_files import MODES, CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
+from tests.harness.recorded_syncs import RecordedSyncs
 
 VOTE = Record(RecordKind.RAFT_HARD_STATE, b"term 1")
 AWAY = Record(RecordKind.DETACHED, b"")
@@ -180,3 +181,12 @@ def test_a_power_failure_right_after_a_start_keeps_the_earlier_start(mode: str) 
     files = CrashableFileSystem()
     nonces = [open_state(files, Random(seed)).identity.generation.nonce for seed in range(2)]
     assert starts(open_state(files.crash_clone(Random(1), mode), Random(2))) == nonces
+
+
+def test_a_directory_that_a_killed_start_has_created_becomes_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "cluster").mkdir()
+    syncs = RecordedSyncs(monkeypatch)
+    cluster_files(str(tmp_path))
+    assert ["cluster"] in syncs.names(tmp_path)

@@ -35,6 +35,7 @@ from meridian_resp.config.rewrite import (
 from meridian_resp.config.settings import Settings
 from meridian_resp.config.sources import Sources, parse_redis_conf, parse_toml, split_words
 from meridian_resp.config.values import TomlValue
+from tests.harness.recorded_syncs import RecordedSyncs
 
 REDIS_FILE = Path("redis.conf")
 TOML_FILE = Path("meridian.toml")
@@ -416,3 +417,26 @@ def test_a_second_rewrite_does_not_hide_a_failed_sync(
     for _ in range(2):
         with pytest.raises(RewriteError, match="I/O error"):
             rewrite(settings)
+
+
+def test_a_rewritten_file_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / "redis.conf"
+    path.write_text("hz 20\n")
+    syncs = RecordedSyncs(monkeypatch)
+    rewrite(Settings(config_file=path, hz=30))
+    assert syncs.content(path) == path.read_bytes()
+    assert syncs.names(tmp_path) == [["redis.conf"]]
+
+
+def test_a_file_is_not_replaced_by_one_that_is_not_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(descriptor: int) -> None:
+        raise OSError(errno.EIO, "I/O error")
+
+    path = tmp_path / "redis.conf"
+    path.write_text("hz 20\n")
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(RewriteError, match="I/O error"):
+        rewrite(Settings(config_file=path, hz=30))
+    assert path.read_text() == "hz 20\n"

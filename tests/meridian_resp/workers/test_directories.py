@@ -10,6 +10,7 @@ import pytest
 
 from cluster.journal.identity_file import encode_identity, new_identity
 from meridian_resp.workers.directories import mark, require_complete, require_no_workers
+from tests.harness.recorded_syncs import RecordedSyncs
 
 
 @pytest.fixture
@@ -84,3 +85,14 @@ def test_an_unreadable_directory_is_not_reported_as_lost(three: Path) -> None:
     (three / "worker-2/cluster").symlink_to("cluster")
     with pytest.raises(OSError, match="symbolic links"):
         require_complete(str(three), 3)
+
+
+@pytest.mark.parametrize(("is_retired", "marker"), [(True, "retired"), (False, "member")])
+def test_markers_are_durable(
+    three: Path, monkeypatch: pytest.MonkeyPatch, is_retired: bool, marker: str
+) -> None:
+    mark(str(three), 3, is_retired=not is_retired)
+    syncs = RecordedSyncs(monkeypatch)
+    mark(str(three), 3, is_retired=is_retired)
+    assert ("RETIRED" in syncs.names(three / "worker-3")[-1]) == is_retired
+    assert f"worker-3.{marker}" in syncs.names(three)[-1]

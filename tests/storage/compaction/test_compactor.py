@@ -108,6 +108,20 @@ async def test_keys_of_a_deleted_database_go_only_after_its_deletion_is_durable(
     assert list(found.store.scan(b"", b"\xff" * 8)) == [deletion]
 
 
+async def test_a_table_is_discarded_only_after_the_deletion_of_its_keys_is_durable() -> None:
+    files = CrashableFileSystem()
+    engine = open_engine(files)
+    await flush(engine, (metadata_key(2, b"a"), encode_string(1, b"")))
+    deletion = system_key("keyspaces"), encode_string(2, b"database 2 is deleted")
+    put(engine, deletion)
+    engine.live_keyspaces = lambda: frozenset({1})
+    engine.discard_tables(engine._table_set.version.numbers())
+    await engine._compactor.step()
+    assert engine.discarded_count == 1
+    found = open_engine(files.crash_clone(Random(1), "dropped"))
+    assert list(found.store.scan(b"", b"\xff" * 8)) == [deletion]
+
+
 async def test_failed_compaction_changes_nothing() -> None:
     """An error while writing is counted; the inputs stay in service."""
     files = CrashableFileSystem()

@@ -220,3 +220,4 @@ async def test_the_copy_of_a_removed_segment_survives_a_power_failure() -> None:
     await directory.flushed.step()
     archive = directory.archive.crash_clone(Random(1), "dropped")
     assert [gzip.decompress(archive.read(name)) for name in archive.names()] == [b"\1" * MEGABYTE]
+    assert archive.names() == ["segment_0000000001_20260101T000000Z.wal.gz"]

@@ -14,8 +14,10 @@ import pytest
 import redis
 
 from meridian_resp.transfer.psync import LinkError
+from storage.filenames import UNFINISHED
 from storage.keys import metadata_key
 from storage.roll_forward import LoggedBatch, roll_forward
+from tests.harness.recorded_syncs import RecordedSyncs
 from tests.harness.server_process import launch
 from tests.tools.ctl.commands.test_wal import add_segments
 from tests.tools.ctl.transfers import ctl, url_of
@@ -75,6 +77,28 @@ def test_a_recovered_directory_is_durable(tmp_path: Path, disk: list[str]) -> No
     add_segments(tmp_path / "data", 1, key=metadata_key(0, b"a"))
     assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(tmp_path / "data")]) == 0
     assert disk[-3:] == ["new.unfinished", "rename", "."]
+
+
+def test_no_bytes_are_written_after_the_fsync(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    single.set("key", "value")
+    syncs = RecordedSyncs(monkeypatch)
+    assert ctl(single, "backup", tmp_path / "b") == 0
+    assert ctl(single, "export", tmp_path / "dump.rdb") == 0
+    for path in (*(tmp_path / "b").iterdir(), tmp_path / "dump.rdb"):
+        assert syncs.content(path) == path.read_bytes(), path.name
+
+
+def test_the_marker_of_a_recovery_is_durable_first_and_removed_last(
+    tmp_path: Path, monkeypatch: Patch
+) -> None:
+    add_segments(tmp_path / "data", 1, key=metadata_key(0, b"a"))
+    syncs, new = RecordedSyncs(monkeypatch), tmp_path / "new"
+    assert main(["wal", "restore", str(new), "--log", str(tmp_path / "data")]) == 0
+    first, *_, last = syncs.names(new)
+    assert first == [UNFINISHED]
+    assert last == sorted(os.listdir(new))
 
 
 def test_what_a_killed_recovery_leaves_is_refused(

@@ -1,11 +1,14 @@
 from __future__ import annotations
 
+import errno
+
 import pytest
 import trio
 
 from meridian_resp import REDIS_VERSION, __version__
 from meridian_resp.config.choices import AppendFsync
 from tests.harness.command_runner import START_MS
+from tests.harness.failing_files import FailWhile
 from tests.harness.fake_server import ServerRunner
 from tests.harness.simulated_server import LiveClient, serving
 
@@ -50,6 +53,17 @@ async def test_a_single_node_has_no_replicas(autojump_clock: trio.abc.Clock) -> 
         assert await client.ask("WAIT 1 1500") == b""
         await trio.sleep(1.5)
         assert await client.take() == b":0\r\n"
+
+
+async def test_waitaof_reports_an_fsync_that_fails(
+    autojump_clock: trio.abc.Clock,
+) -> None:
+    async with serving(appendfsync=AppendFsync.NO) as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("PING")  # the fsync of the start could cover the write
+        assert await client.ask("SET a 1") == b"+OK\r\n"
+        server.files.on_call = FailWhile(errno.EIO, lambda operation, _: operation == "sync")
+        assert (await client.ask("WAITAOF 1 0 0")).startswith(b"-ERR the write-ahead log")
 
 
 def test_lolwut_ends_with_the_versions() -> None:

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import errno
 import json
+from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 import trio
 
+from meridian_resp.keyspace.system_records import announce_loss
 from storage import StorageOptions, WriteBatch
+from storage.compaction.compactor import Compactor
 from storage.engine import Engine
 from storage.errors import CorruptionError
 from storage.keys import metadata_key
 from storage.os_files import OsFileSystem
 from storage.records import encode_string, encode_tombstone, is_tombstone
+from storage.store import Store
+from tests.harness.recorded_syncs import RecordedSyncs
 from tests.tools.ctl.directories import FIRST_SEGMENT, TABLE, damage, make_directory
 from tools.ctl.__main__ import main
 
@@ -172,6 +177,41 @@ def test_a_repair_keeps_the_damaged_file(
     assert f"kept as {kept}" in capsys.readouterr().out
     assert not newest.exists() and kept.read_bytes() == content
     assert main(["verify", str(tmp_path)]) == 0
+
+
+def test_the_link_to_the_damaged_file_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trio.run(fill, tmp_path)
+    newest = max(tmp_path.glob("*.sst"))
+    damage(newest, 10)
+    syncs = RecordedSyncs(monkeypatch)
+    assert main(["sstable", "repair", "--accept-loss", "keep-older", str(newest)]) == 0
+    assert [newest.name] in syncs.names(tmp_path / "damaged")
+
+
+def test_no_loss_is_accepted_before_the_log_durably_announces_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a power failure could leave changed tables with the old counts of keys."""
+    trio.run(fill, tmp_path)
+    newest = max(tmp_path.glob("*.sst"))
+    damage(newest, 10)
+    unsynced_bytes, accept_loss = [], Compactor.accept_loss
+    stores: list[Store] = []
+
+    def announcing(store: Store, returning: Mapping[int, int]) -> None:
+        stores.append(store)
+        announce_loss(store, returning)
+
+    async def accepting(compactor: Compactor, number: int, *, keep_doubtful: bool) -> None:
+        unsynced_bytes.append(stores[0].log.appended_offset - stores[0].log.synced_offset)
+        await accept_loss(compactor, number, keep_doubtful=keep_doubtful)
+
+    monkeypatch.setattr("tools.ctl.commands.sstable.announce_loss", announcing)
+    monkeypatch.setattr(Compactor, "accept_loss", accepting)
+    assert main(["sstable", "repair", "--accept-loss", "keep-older", str(newest)]) == 0
+    assert unsynced_bytes == [0]
 
 
 def test_sound_tables_need_no_repair(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
