@@ -365,6 +365,7 @@ class NumberedDatabases:
         self._undo.append(lambda: self._restore_id(first, first_id))
         self._undo.append(lambda: self._restore_id(second, second_id))
         first.keyspace_id, second.keyspace_id = second_id, first_id
+        first.emptied_id, second.emptied_id = second.emptied_id, first.emptied_id
         first.hot, second.hot = second.hot, first.hot
         first.cold, second.cold = second.cold, first.cold
         first.count, second.count = second.count, first.count

@@ -255,6 +255,8 @@ def test_a_flush_gives_up_the_draft_of_an_interrupted_restore(between: str) -> N
     """The database has no key, but the draft may fill the disk."""
     runner = CommandRunner()
     runner.run("FLUSHALL")
+    if between.startswith("SWAPDB"):
+        runner.run(between)
     draft = parsed(runner.run("MERIDIAN RESTORE-ELEMENTS k 0 \x01field value"))
     assert isinstance(draft, int)
     keyspace_id = runner.database.keyspace_id
