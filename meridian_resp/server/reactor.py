@@ -297,7 +297,7 @@ class Reactor:
         descriptors. Does not read from links.
 
         Input that was read ahead stays buffered if its client has left. BUSY would leave a gap in
-        its pipeline.
+        its pipeline. A blocked client is closed at once, or it would pop what the script pushes.
         """
         events = []
         by_number = self._sessions.by_number
@@ -305,7 +305,9 @@ class Reactor:
             session = by_number.get(number)
             if session is None:
                 self._listeners.accept(number, self._turns.started_s)
-            elif not (session.is_dirty or (event & HANGUP and session.unparsed)):
+                continue
+            stays_buffered = event & HANGUP and session.unparsed and not session.is_blocked
+            if not (session.is_dirty or stays_buffered):
                 events.append((number, event))
         self._receive(events)
         return {number for number, _ in events}

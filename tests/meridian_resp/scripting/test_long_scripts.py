@@ -377,6 +377,19 @@ def test_busy_leaves_no_gap_in_the_pipeline_of_a_client_that_has_left(ticks: int
     assert server.ask(server.author, "GET n") == b"$4\r\n1000\r\n"
 
 
+@pytest.mark.parametrize("leave", [MemoryClient.reset, MemoryClient.end])
+def test_a_blocked_client_that_leaves_during_a_script_pops_nothing(
+    leave: Callable[[MemoryClient], None],
+) -> None:
+    server = BusyServer()
+    server.ask(server.other, "BLPOP list 0", "PING")
+    server.ask(server.other, "PING")
+    assert server.session(server.other).unparsed
+    server.busy_io.actions.append(lambda: leave(server.other))
+    server.evaluate("for i = 1, 1e4 do end redis.call('rpush', 'list', 'job')")
+    assert server.ask(server.author, "LLEN list") == b":1\r\n"
+
+
 def test_a_pipeline_is_answered_while_a_script_has_written_much() -> None:
     server, pipeline = BusyServer(after_write=True), line("GET a") + line("SCRIPT KILL")
     server.busy_io.actions += [lambda: None] * 5 + [lambda: server.other.send(pipeline)]
