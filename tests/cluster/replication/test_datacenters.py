@@ -873,3 +873,62 @@ def test_no_copy_is_dropped_while_a_failover_waits_for_the_safety_copy_of_anothe
     keep_old_map(script, "")
     assert script.is_healed(), script.find_difference()
     assert script.read(7, b"k") == b"1"
+
+
+@pytest.mark.parametrize("need", [0, -1])
+def test_remote_copies_confirm_no_read(need: int) -> None:
+    script = Datacenters("EFG")
+    script.cut("AB", "AC")
+    read = script.send("A", "GET", b"k", need=need)
+    script.run_ticks(seconds=0.1)
+    assert read.end is None
+    script.stalled.clear()
+    assert script.is_answered(read)
+
+
+@pytest.mark.parametrize(
+    ("copies", "slow"),
+    [(3, "CEFG"), (4, "BC"), (6, "C"), (4, "EFG")],
+    ids=["too few voters", "no majority at home", "one voter", "no remote copy"],
+)
+def test_a_wait_for_fsynced_copies_counts_no_copy_before_its_fsync(copies: int, slow: str) -> None:
+    script = Datacenters("EFG")
+    script.slow_logs = slow
+    write = script.send("A", "SET", b"k", b"2", need=need_of_copies(script.group("A"), -copies))
+    script.run_ticks(seconds=0.1)
+    assert write.end is None
+    script.slow_logs = ""
+    assert script.is_answered(write)
+
+
+def test_a_remote_copy_that_cannot_append_does_not_count() -> None:
+    script = Datacenters("E")
+    script.disks["E"].is_full = True
+    write = script.send("A", "SET", b"k", b"2", need=need_of_copies(script.group("A"), 4))
+    script.run_ticks(seconds=0.05)
+    script.hold_log_tail("AE")
+    assert write.end is None
+
+
+def test_copies_at_home_do_not_replace_the_remote_one() -> None:
+    script = Datacenters("E")
+    script.cut("AE")
+    write = script.send("A", "SET", b"k", b"2", need=2 + WITH_REMOTE)
+    script.run_ticks(seconds=0.1)
+    assert write.end is None
+    script.stalled.clear()
+    assert script.is_answered(write)
+
+
+def test_a_wait_for_a_remote_copy_also_holds_during_a_joint_change() -> None:
+    script = Datacenters("E")
+    script.maps.move(1, "AB")
+    assert script.run_ticks(until=lambda: script.run_duties() or script.group("A").is_joint)
+    script.slow_logs = "ABC"  # so the voters stay joint
+    script.cut("AE")
+    write = script.send("A", "SET", b"k", b"2", need=2 + WITH_REMOTE)
+    script.run_ticks(seconds=0.1)
+    assert script.group("A").is_joint
+    assert write.end is None
+    script.stalled.clear()
+    assert script.is_answered(write)

@@ -627,3 +627,85 @@ def test_a_restored_former_voter_does_not_report_itself_as_the_voter() -> None:
     script.start("B")
     assert script.is_healed(), script.find_difference()
     assert script.values() == [{b"k": b"2"}]
+
+
+@pytest.mark.parametrize("need", [0, -1])
+@pytest.mark.parametrize("silent", ["BC", "DE"])
+def test_one_set_of_a_joint_change_confirms_no_read(silent: str, need: int) -> None:
+    script = begin_joint_change("ABC", "ADE")
+    script.cut(*[name + "A" for name in silent])
+    read = script.send("A", "GET", b"k", need=need)
+    script.run_ticks(seconds=0.1)
+    assert read.end is None
+    script.stalled.clear()
+    assert script.is_answered(read)
+
+
+@pytest.mark.parametrize("need", [0, -1])
+def test_a_new_voter_that_cannot_append_does_not_count_in_a_joint_change(need: int) -> None:
+    script = begin_joint_change("A", "AB")
+    script.disks["B"].is_full = True
+    write = script.send("A", "SET", b"k", b"2", need=need)
+    script.run_ticks(seconds=0.05)
+    script.hold_log_tail("AB")
+    assert write.end is None
+
+
+@pytest.mark.parametrize("need", [0, -1])
+def test_a_learner_confirms_no_read(need: int) -> None:
+    script = written(spare="DE")
+    script.stop("E")  # so the voters do not change yet
+    script.maps.move(1, "ADE")
+    assert script.run_ticks(until=lambda: script.counts["snapshots installed"] == 1)
+    script.run_ticks(seconds=0.05)
+    script.cut("AB", "AC")
+    read = script.send("A", "GET", b"k", need=need)
+    script.run_ticks(seconds=0.1)
+    assert read.end is None
+    script.stalled.clear()
+    assert script.is_answered(read)
+
+
+def test_the_next_leader_commits_a_configuration_only_after_an_fsync() -> None:
+    script = begin_joint_change("ABC", "ABD")
+    script.slow_logs = "ABCD"
+    assert script.run_ticks(until=lambda: script.group("B").is_joint)
+    script.slow_logs = "B"
+    script.stop("C")
+    script.hand_over("B", "")
+    script.run_ticks(seconds=0.2)
+    assert script.find_leaders() == ["B"]
+    assert script.group("B").configuration.outgoing
+    assert not script.leads("B")
+
+
+def test_the_voters_stay_joint_until_that_configuration_is_committed() -> None:
+    script = begin_joint_change("ABC", "ADE")
+    script.cut("BA", "CA")
+    script.maps.change()  # a new map makes the leader look for its next step
+    script.run_ticks(seconds=0.1)
+    assert script.group("A").configuration.outgoing
+
+
+def test_a_snapshot_replaces_a_log_only_when_the_journal_has_its_end() -> None:
+    script = written()
+    end = script.group("C").end
+    fall_behind(script, "C")
+    assert script.run_ticks(until=lambda: 1 in script.processes["C"].core.state.installing)
+    script.slow_journals = "C"
+    script.run_ticks(seconds=0.1)
+    assert not script.counts["snapshots installed"]
+    script.slow_journals = ""
+    assert script.run_ticks(until=lambda: script.counts["snapshots installed"] == 1)
+    assert script.disks["C"].journal[1].floor == end
+
+
+def test_a_node_does_not_campaign_with_a_log_that_ends_before_its_floor() -> None:
+    script = written()
+    term, last = script.group("B").end
+    script.stop("A")
+    script.stop("B")
+    journal = script.disks["B"].journal
+    journal[1] = replace(journal[1], floor=(term, last + 1))  # A and B may have committed it
+    script.start("B")
+    assert not script.run_ticks(until=lambda: bool(script.find_leaders()), seconds=1)

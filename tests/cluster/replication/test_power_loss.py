@@ -176,3 +176,17 @@ def test_an_old_copy_from_before_the_group_does_not_elect_a_leader_without_the_d
     script.start("B")
     script.start("C")
     assert not script.run_ticks(until=lambda: bool(script.leader()), seconds=1)
+
+
+def test_an_entry_from_a_log_tail_counts_as_durable_only_after_its_fsync() -> None:
+    script = start(is_always=False)
+    script.stop("C")
+    script.disks["B"].is_full = True
+    write = script.send("A", "SET", b"k", b"new", need=-1)
+    script.run_ticks(seconds=0.05)  # B reports the tick as fsynced, but does not have its entry
+    script.disks["B"].is_full, script.slow_logs = False, "B"
+    assert script.run_ticks(until=lambda: script.group("B").follows is not None)
+    script.run_ticks(seconds=0.05)
+    assert write.end is None
+    script.slow_logs = ""
+    assert script.is_answered(write)

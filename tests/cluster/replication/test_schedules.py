@@ -11,11 +11,13 @@ from cluster.replication.messages import (
     LaterTerm,
     Match,
     Probe,
+    Release,
     Replicate,
     TakeOver,
     Vote,
     VoteRequest,
 )
+from tests.sim.replication.linearizability import Operation
 from tests.sim.replication.script import Script
 
 
@@ -371,3 +373,139 @@ def test_a_single_voter_leads_only_when_it_has_saved_the_term() -> None:
     assert not script.run_ticks(until=lambda: script.leads("A"), seconds=0.2)
     script.slow_journals = ""
     assert script.run_ticks(until=lambda: script.leads("A"))
+
+
+@pytest.mark.parametrize(
+    ("terms", "entries", "is_granted"),
+    [(0, 0, True), (0, -1, False), (-1, 5, False), (1, -1, True)],
+    ids=["equal", "shorter", "longer with an earlier term", "shorter with a later term"],
+)
+def test_a_vote_compares_the_last_terms_and_then_the_lengths(
+    terms: int, entries: int, is_granted: bool
+) -> None:
+    script = Script()
+    script.elect("B")
+    script.elect("A")
+    script.isolate("B")
+    assert script.run_ticks("B", until=lambda: script.group("B").leader is None)
+    log = script.group("B").log
+    end = log.last + entries, log.last_term + terms
+    script.inject("CB", VoteRequest(1, log.last_term + 2, *end, False, False, 0))
+    assert bool(script.unread("BC", Vote)) == is_granted
+
+
+def test_a_candidate_is_elected_only_when_it_has_saved_the_term() -> None:
+    """The other two voters are a majority without its own vote."""
+    script = Script()
+    script.elect("A")
+    script.slow_journals = "B"
+    script.hand_over("B", "")
+    assert not script.run_ticks(until=lambda: "B" in script.find_leaders(), seconds=0.1)
+    script.slow_journals = ""
+    assert script.run_ticks(until=lambda: script.leads("B"), seconds=0.1)
+
+
+def test_a_leader_that_has_stepped_down_gives_no_second_vote_in_its_term() -> None:
+    script = Script()
+    script.elect("A")
+    script.isolate("A")
+    assert script.run_ticks("A", until=lambda: not script.find_leaders())
+    log = script.group("A").log
+    script.inject("CA", VoteRequest(1, log.last_term, log.last, log.last_term, False, False, 0))
+    assert not script.unread("AC", Vote)
+
+
+@pytest.mark.parametrize("need", [0, -1])
+@pytest.mark.parametrize("voters", ["ABC", "ABCDE"])
+def test_a_follower_does_not_count_while_its_log_tail_is_on_the_way(
+    voters: str, need: int
+) -> None:
+    script = Script(voters)
+    script.elect("A")
+    for name in voters[2::2]:
+        script.stop(name)
+    script.disks["B"].is_full = True
+    write = script.send("A", "SET", b"k", b"v", need=need)
+    script.run_ticks(seconds=0.05)  # B acknowledges the tick, but does not have its entry
+    script.hold_log_tail("AB")
+    assert write.end is None
+    assert script.values()[0] == {}
+    script.disks["B"].is_full = False
+    script.stalled.clear()
+    assert script.is_answered(write)
+
+
+def wait_for_two_groups(script: Script) -> Operation:
+    """Registers a reply on A that needs three voters of each of the groups 1 and 2."""
+    script.elect("A", 1)
+    process = script.elect("A", 2)
+    read = script.send("A", "GET", b"k")
+    request, group = process.requests.pop(), script.group("A")
+    request.end = group.log.last, group.term
+    process.core.wait(request, [(group, 3), (script.group("A", 2), 3)])
+    process.waiting[request] = None
+    return read
+
+
+@pytest.mark.parametrize("order", ["BDEC", "DBCE"])
+def test_a_reply_about_two_groups_waits_for_both(order: str) -> None:
+    script = Script("ABC", "ADE")
+    read = wait_for_two_groups(script)
+    for name in order:
+        assert read.end is None
+        script.run_ticks("A" + name, seconds=0.02)
+    assert read.end is not None
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+def test_a_reply_fails_at_once_when_one_of_its_groups_has_a_later_term(lost: int) -> None:
+    script = Script("ABC", "ABC")
+    read = wait_for_two_groups(script)
+    script.inject("BA", LaterTerm(lost, script.group("A", lost).term + 1))
+    assert not script.processes["A"].waiting
+    assert read.end is None
+
+
+def test_a_reply_at_one_fails_when_its_tick_is_not_appended() -> None:
+    script = Script()
+    script.elect("A")
+    script.disks["A"].is_full = True
+    write = script.send("A", "SET", b"k", b"v", need=1)
+    script.run_ticks(seconds=0.05)
+    assert write.end is None
+
+
+def test_a_log_tail_that_is_not_appended_commits_no_entry_of_a_former_leader() -> None:
+    script = Script()
+    script.elect("A")
+    script.isolate("A")
+    script.send("A", "SET", b"k", b"lost")
+    script.run_ticks("A", seconds=0.01)
+    script.drop_messages("A")
+    assert script.run_ticks(until=lambda: script.leader() in ("B", "C"))
+    script.write(b"new")
+    script.disks["A"].is_full = True
+    script.stalled.clear()
+    script.run_ticks(seconds=0.3)
+    assert script.values()[0] == {}
+    script.disks["A"].is_full = False
+    assert script.is_healed()
+    assert script.values() == [{b"k": b"new"}] * 3
+
+
+@pytest.mark.parametrize("cause", ["later term", "take-over", "lost leadership", "release"])
+def test_an_entry_that_arrives_with_the_end_of_its_leadership_keeps_its_index(cause: str) -> None:
+    script = Script()
+    script.elect("A")
+    script.send("A", "SET", b"k", b"v")
+    script.deliver("A", "")
+    term, process = script.group("A").term, script.processes["B"]
+    process.receive("A", 99, script.now)
+    message = {
+        "later term": LaterTerm(1, term + 1),
+        "take-over": TakeOver(1, term),
+        "lost leadership": script.processes["A"].core.state.leaderships(lost=[(1, term)]),
+        "release": Release(1, term),
+    }[cause]
+    script.inject("AB", message)
+    assert script.group("B").next == script.group("A").next

@@ -7,7 +7,13 @@ from itertools import count
 from typing import TypeVar
 
 from cluster.replication.group import Group
-from cluster.replication.messages import Message, TakeOver, decode_messages, encode_messages
+from cluster.replication.messages import (
+    LogTail,
+    Message,
+    TakeOver,
+    decode_messages,
+    encode_messages,
+)
 from tests.sim.replication.disk import Disk, Killed
 from tests.sim.replication.linearizability import Operation
 from tests.sim.replication.maps import Maps
@@ -193,6 +199,18 @@ class Script(World):
     def cut(self, *directions: str) -> None:
         """Hold back all messages in these directions: "AB" is from A to B."""
         self.stalled |= dict.fromkeys(directions, float("inf"))
+
+    def hold_log_tail(self, direction: str) -> None:
+        """Run all nodes until a leader sends a log tail. Hold it back for some ticks."""
+        sender = direction[0]
+        for _ in range(500):
+            self.run_ticks(sender, seconds=STEP_S / 2)
+            if self.unread(direction, LogTail):
+                break
+            self.run_ticks(self.names.replace(sender, ""), seconds=STEP_S / 2)
+        assert self.unread(direction, LogTail)
+        self.cut(direction)
+        self.run_ticks(seconds=0.05)
 
     def drop_messages(self, name: str) -> None:
         """Lose what a node has sent and no peer has read."""
