@@ -281,6 +281,7 @@ class Output:
             return
         wants_write = session.replies.is_sendable
         is_held = session.backlog or session.is_closing or session.is_parked or session.must_finish
+        is_held = is_held or (session.is_blocked and bool(session.unparsed))
         wants_read = not is_held and self.may_run(session)
         if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
             session.is_writing, session.is_reading = wants_write, False

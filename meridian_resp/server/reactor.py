@@ -260,7 +260,7 @@ class Reactor:
                 self._follow_held(session, event)
                 continue
             if session.unparsed:
-                self._take_unparsed(session)
+                self._take_unparsed(session, event)
                 continue
             try:
                 data = session.connection.recv(session.read_bytes)
@@ -344,7 +344,10 @@ class Reactor:
             session.may_read_ahead = False
             self._output.update_interest(session)
 
-    def _take_unparsed(self, session: Session) -> None:
+    def _take_unparsed(self, session: Session, event: int) -> None:
+        if session.is_blocked:  # parsing takes many ticks, in which a close must not be missed
+            self._follow_held(session, event)
+            return
         data = bytes(session.unparsed[: self._settings.turn_bytes_max])
         del session.unparsed[: len(data)]
         self.received.append((session, data))

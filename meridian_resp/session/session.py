@@ -318,7 +318,7 @@ class Session:
         #: The current command waits for elements of a key or for replicas, so it is dropped if
         #: the client disconnects.
         self.is_blocked = False
-        #: It waits for keys on this node.
+        #: The blocking command waits for keys on this node.
         self.is_blocked_here = False
         #: The blocking command was forwarded, so its leader may have popped an element already.
         self.is_blocked_elsewhere = False

@@ -174,7 +174,7 @@ class FlushedSegments:
         try:
             self._compress(name, archive, temporary)
         except OSError:
-            # If the archive's disk is full, no copy may succeed before these are removed.
+            # On a full disk, copies fail until these files are removed.
             with contextlib.suppress(OSError):
                 archive.unlink(temporary)
             with contextlib.suppress(OSError):

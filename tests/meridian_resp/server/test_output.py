@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -158,6 +159,23 @@ def test_a_blocked_client_with_a_long_pipeline_pops_nothing_after_it_has_left() 
     server.step()
     assert server.ask(server.connect(), "RPUSH list job", "LLEN list") == b":1\r\n:1\r\n"
     assert client.is_closed
+
+
+@pytest.mark.parametrize("leave", [MemoryClient.reset, MemoryClient.end])
+def test_a_second_pop_ends_with_its_client_although_a_long_command_was_read_ahead(
+    leave: Callable[[MemoryClient], None],
+) -> None:
+    server, client = with_big_value()
+    other = server.connect()
+    client.send(line("BLPOP first 0") + line("BLPOP list 0") + request("ECHO", b"v" * 10_000_000))
+    server.step()
+    other.send(line("RPUSH first job"))
+    for _ in range(3):
+        server.tick()
+    assert client.take() == request("first", "job")
+    leave(client)
+    server.tick()
+    assert server.ask(other, "RPUSH list job", "LLEN list") == b":1\r\n" * 3
 
 
 def test_the_input_of_a_blocked_client_is_buffered_up_to_the_limit() -> None:
