@@ -346,6 +346,7 @@ class Reactor:
 
     def _take_unparsed(self, session: Session, event: int) -> None:
         if session.is_blocked:  # parsing takes many ticks, in which a close must not be missed
+            self._output.update_interest(session)
             self._follow_held(session, event)
             return
         data = bytes(session.unparsed[: self._settings.turn_bytes_max])

@@ -178,6 +178,23 @@ def test_a_second_pop_ends_with_its_client_although_a_long_command_was_read_ahea
     assert server.ask(other, "RPUSH list job", "LLEN list") == b":1\r\n" * 3
 
 
+def test_a_second_pop_ends_with_a_client_whose_socket_is_full() -> None:
+    """No reply can be sent, so only the end of the input wakes the server."""
+    server, client = with_big_value()
+    other = server.connect()
+    client.send(line("GET big") + line("BLPOP first 0") + line("PING"))
+    server.step()
+    client.send(line("BLPOP list 0") + request("ECHO", b"v" * 1_000_000))
+    server.step()
+    server.ask(other, "RPUSH first job")
+    client.end()
+    for _ in range(5):
+        server.tick()
+    other.send(line("RPUSH list job") + line("LLEN list"))
+    server.tick()
+    assert other.take() == b":1\r\n:1\r\n"
+
+
 def test_the_input_of_a_blocked_client_is_buffered_up_to_the_limit() -> None:
     server, client = with_big_value(client_query_buffer_limit_bytes=1 << 20)
     client.send(line("BLPOP list 0"))
