@@ -287,7 +287,7 @@ def _flush(context: Context, databases: Sequence[Database]) -> None:
         raise CommandError(NO_KEYSPACE_IDS)
     if keyspace.numbered.databases[0] in databases:  # as in RediSearch; never in a cluster
         keyspace.numbered.indexes.set({})
-    # Databases that are still empty after a flush are skipped: test suites flush all the time.
+    # Skips databases without a key or draft since their last flush: test suites flush often.
     filled = []
     for database in databases:
         if database.needs_flush:

@@ -95,10 +95,6 @@ class NodeDatabase(Database):
         assert not value, "counted by the partitions"
 
     @property
-    def may_have_keys(self) -> bool:
-        return any(part.may_have_keys for part in self._partitions.led)
-
-    @property
     def needs_flush(self) -> bool:
         return any(part.needs_flush for part in self._partitions.led)
 
