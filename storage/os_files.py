@@ -171,6 +171,13 @@ def make_directory(directory: str) -> None:
     os.makedirs(directory, mode=0o750, exist_ok=True)
     for parent in changed:
         sync_directory(parent)
+    # A process that was killed before these fsyncs leaves an empty directory, and so does mkdir.
+    with suppress(OSError):  # the parents may be unreadable
+        if not changed and not os.listdir(path):
+            path = os.path.realpath(path)
+            while not os.path.ismount(path):
+                path = os.path.dirname(path)
+                sync_directory(path)
 
 
 def boot_id(directory: str) -> str:

@@ -186,8 +186,18 @@ def test_new_directories_survive_a_power_failure(
     durable: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: durable.extend(os.listdir(descriptor)))
     for _ in range(2):
-        OsFileSystem(str(tmp_path / "outer" / "data"))
+        OsFileSystem(str(tmp_path / "outer" / "data")).create("file").close()
         assert sorted(durable) == ["data", "outer"]
+
+
+def test_an_empty_directory_that_a_killed_process_has_created_becomes_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    durable: list[str] = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: durable.extend(os.listdir(descriptor)))
+    (tmp_path / "outer" / "data").mkdir(parents=True)
+    OsFileSystem(str(tmp_path / "outer" / "data"))
+    assert durable[:2] == ["data", "outer"]
 
 
 def test_a_subdirectory_that_a_killed_process_has_created_becomes_durable(
@@ -195,7 +205,7 @@ def test_a_subdirectory_that_a_killed_process_has_created_becomes_durable(
 ) -> None:
     durable: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: durable.extend(os.listdir(descriptor)))
-    (tmp_path / "inner").mkdir()
+    (tmp_path / "inner" / "content").mkdir(parents=True)
     OsFileSystem(str(tmp_path)).subdirectory("inner")
     assert durable == ["inner"]
 
