@@ -306,8 +306,8 @@ class Reactor:
             if session is None:
                 self._listeners.accept(number, self._turns.started_s)
                 continue
-            stays_buffered = event & HANGUP and session.unparsed and not session.is_blocked
-            if not (session.is_dirty or stays_buffered):
+            stays_buffered = event & HANGUP and session.unparsed
+            if session.is_blocked or not (session.is_dirty or stays_buffered):
                 events.append((number, event))
         self._receive(events)
         return {number for number, _ in events}

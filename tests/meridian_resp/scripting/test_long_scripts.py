@@ -390,6 +390,19 @@ def test_a_blocked_client_that_leaves_during_a_script_pops_nothing(
     assert server.ask(server.author, "LLEN list") == b":1\r\n"
 
 
+@pytest.mark.parametrize("leave", [MemoryClient.reset, MemoryClient.end])
+def test_a_blocked_client_whose_reply_waits_for_a_script_pops_nothing_after_it_has_left(
+    leave: Callable[[MemoryClient], None],
+) -> None:
+    server = BusyServer()
+    server.ask(server.author, "PING")  # the other client is read first in the next tick
+    server.other.send(line("SET done 1") + line("BLPOP list 0"))
+    server.busy_io.actions.append(lambda: leave(server.other))
+    _, replies = server.evaluate("for i = 1, 1e4 do end redis.call('rpush', 'list', 'job')")
+    assert replies == (b"+OK\r\n" if leave is MemoryClient.end else b"")
+    assert server.ask(server.author, "LLEN list") == b":1\r\n"
+
+
 def test_a_pipeline_is_answered_while_a_script_has_written_much() -> None:
     server, pipeline = BusyServer(after_write=True), line("GET a") + line("SCRIPT KILL")
     server.busy_io.actions += [lambda: None] * 5 + [lambda: server.other.send(pipeline)]
