@@ -252,6 +252,8 @@ class Reactor:
             if event & WRITABLE:
                 session.last_active_s = self._turns.started_s
                 self._output.send_waiting(session)
+                if session.has_hung_up:  # before `queue_to_run`, which clears `is_waiting`
+                    self._follow_held(session, HANGUP)
                 self._turns.queue_to_run(session)
                 if session.has_hung_up or (event == WRITABLE and not session.unparsed):
                     continue

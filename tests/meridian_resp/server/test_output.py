@@ -195,6 +195,18 @@ def test_a_second_pop_ends_with_a_client_whose_socket_is_full() -> None:
     assert other.take() == b":1\r\n:1\r\n"
 
 
+def test_a_paused_pop_ends_with_a_client_that_resets_with_unsent_replies() -> None:
+    server, client = with_big_value()
+    other = server.connect()
+    server.ask(other, "RPUSH list job", "CLIENT PAUSE 10000 WRITE")
+    client.send(line("GET big") + line("BLPOP list 0"))
+    server.step()
+    client.reset()
+    server.step()
+    server.ask(other, "CLIENT UNPAUSE")
+    assert server.ask(other, "LLEN list") == b":1\r\n"
+
+
 def test_the_input_of_a_blocked_client_is_buffered_up_to_the_limit() -> None:
     server, client = with_big_value(client_query_buffer_limit_bytes=1 << 20)
     client.send(line("BLPOP list 0"))
