@@ -6,10 +6,10 @@
     record  := length u32 | crc32c u32 | edit
     CURRENT := name of the manifest in use | space | crc32c of the name, 8 hex digits | newline
 
-The first record of every file is a snapshot: an edit that creates the whole state. An edit is
-valid once it is appended and synced. Then the durable mark is written and synced as well, because
-the next edit may follow hours later. CURRENT is replaced atomically: a new file is written, synced
-and renamed, then the directory is synced.
+The first record of every file is a snapshot: an edit that creates the whole state. With very long
+keys, the snapshot takes several records. An edit is valid once it is appended and synced. Then the
+durable mark is written and synced as well, because the next edit may follow hours later. CURRENT
+is replaced atomically: a new file is written, synced and renamed, then the directory is synced.
 
 After a failed append it is unknown whether the edit is on disk. The log is then *in doubt*. The
 next append starts a new file with a snapshot. Until that has succeeded, no file may be removed
@@ -29,7 +29,7 @@ import contextlib
 import struct
 from collections.abc import Iterator, Mapping
 
-from attrs import Factory, frozen
+from attrs import Factory, evolve, frozen
 
 from storage.codec import checksum
 from storage.errors import ClosedError, CorruptionError, FormatVersionError
@@ -54,7 +54,8 @@ MARK_AT = _HEADER.size  # 24
 HEADER_BYTES = MARK_AT + MARK_BYTES  # 48
 _RECORD = struct.Struct(">II")
 RECORD_BYTES = _RECORD.size  # 8
-_EDIT_BYTES_MAX = 1 << 30
+#: An edit with more bytes of keys is written as a snapshot, with a record for each table.
+_KEY_BYTES_MAX = 256 << 20
 
 
 @frozen
@@ -149,8 +150,9 @@ class ManifestLog:
         if self._is_closed:
             raise ClosedError
         after = self.state.apply(edit)
+        needs_snapshot = self.in_doubt or _is_long(edit)
         try:
-            if self._file is None or self.in_doubt or self._file.position >= self._rotate_at:
+            if self._file is None or needs_snapshot or self._file.position >= self._rotate_at:
                 self._rotate(after)
             else:
                 self._file.append(encode_record(encode_edit(edit), self._seed))
@@ -212,10 +214,13 @@ class ManifestLog:
         name = manifest_name(number)
         header = encode_header(number)
         seed = checksum(header)
-        record = encode_record(encode_edit(state.snapshot()), seed)
+        records = [encode_record(encode_edit(part), seed) for part in _split(state.snapshot())]
+        durable = HEADER_BYTES + sum(map(len, records))
         file = self._files.create(name)
         try:
-            file.append(header + encode_mark(HEADER_BYTES + len(record), seed) + record)
+            file.append(header + encode_mark(durable, seed) + records[0])
+            for record in records[1:]:
+                file.append(record)
             file.sync()
             self._files.sync_dir()
             self._replace_current(name)
@@ -330,7 +335,6 @@ def decode_header(data: bytes, name: str, number: int) -> tuple[int, int]:
 
 def encode_record(body: bytes, seed: int) -> bytes:
     """Returns one record; `seed` is `checksum` of the file's header."""
-    assert len(body) <= _EDIT_BYTES_MAX, len(body)
     return _RECORD.pack(len(body), checksum(body, seed)) + body
 
 
@@ -363,6 +367,22 @@ def decode_current(data: bytes) -> tuple[str, int]:
     if rest != b"%08x\n" % checksum(name) or kind is not FileKind.MANIFEST:
         raise CorruptionError(CURRENT, 0, "the file does not contain the name of a manifest")
     return text, number
+
+
+def _is_long(edit: VersionEdit) -> bool:
+    bounds = sum(len(added.table.smallest) + len(added.table.largest) for added in edit.added)
+    return bounds + sum(len(pointer.key) for pointer in edit.pointers) > _KEY_BYTES_MAX
+
+
+def _split(snapshot: VersionEdit) -> list[VersionEdit]:
+    """Divides a snapshot into edits that fit into a record. A key is shorter than a log record."""
+    if not _is_long(snapshot):
+        return [snapshot]
+    return [
+        evolve(snapshot, added=(), pointers=()),
+        *[VersionEdit(added=(added,)) for added in snapshot.added],
+        *[VersionEdit(pointers=(pointer,)) for pointer in snapshot.pointers],
+    ]
 
 
 def _require_new(files: FileSystem) -> None:

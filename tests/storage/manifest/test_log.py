@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from storage.codec import checksum
 from storage.errors import ClosedError, CorruptionError, FormatVersionError, StorageError
 from storage.filenames import CURRENT, manifest_name, segment_name, table_name
-from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit
+from storage.manifest import log as manifest_log
+from storage.manifest.edit import AddedTable, CompactionPointer, RemovedTable, VersionEdit
 from storage.manifest.log import (
     HEADER_BYTES,
     ManifestState,
@@ -22,6 +23,7 @@ from storage.manifest.log import (
     encode_current,
     encode_header,
     encode_record,
+    iterate_records,
     open_manifest,
 )
 from storage.os_files import OsFileSystem
@@ -74,6 +76,20 @@ def test_reopening_gives_the_state(count, rotate_bytes, reopened):
     assert found(log.state) == set(range(count))
     assert [CURRENT, manifest_name(log.number)] == files.names()
     assert log.size_bytes == files.size(manifest_name(log.number))
+
+
+def test_long_keys_of_many_tables_are_not_in_one_record(monkeypatch):
+    """A record has a length of 32 bits, and each start writes a snapshot."""
+    monkeypatch.setattr(manifest_log, "_KEY_BYTES_MAX", 3000, raising=False)
+    files, log = filled(1)
+    keys = [bytes([number]) * 1000 for number in range(1, 9)]
+    added = [AddedTable(key[0] % 2, TableMetadata(key[0], 1, key, key, 1)) for key in keys]
+    state = log.append(VersionEdit(tuple(added), pointers=(CompactionPointer(1, keys[0]),)))
+    name = manifest_name(log.number)
+    seed, durable = decode_header(files.read(name), name, log.number)
+    assert max(map(len, iterate_records(files.read(name), seed))) < 3000
+    assert durable == files.size(name)
+    assert state.snapshot() == open_manifest(files).state.snapshot()
 
 
 def test_rotation_keeps_the_file_short():
