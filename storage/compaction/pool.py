@@ -23,6 +23,7 @@ from attrs import define, field, frozen
 
 from storage.compaction.frames import (
     HEAD_BYTES,
+    MESSAGE_BYTES_MAX,
     Kind,
     decode_error,
     decode_head,
@@ -282,10 +283,13 @@ class _Worker:
     async def perform(self, job: Job) -> JobResult:
         """Sends a job and returns its result. Raises the errors of `WorkerPool.execute`."""
         name = type(job).__name__
+        body = encode_job(job)
+        if len(body) >= MESSAGE_BYTES_MAX:
+            raise WorkerError(name, f"with its long keys, the job has {len(body)} bytes")
         # An exception before the end of the answer leaves the pipes in an unknown state.
         self.is_usable = self._is_stop_reported = False
         try:
-            await self._stdin.send_all(encode_message(Kind.JOB, encode_job(job)))
+            await self._stdin.send_all(encode_message(Kind.JOB, body))
         except trio.BrokenResourceError:
             raise WorkerError(name, "the worker exited") from None
         try:

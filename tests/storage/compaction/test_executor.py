@@ -9,7 +9,7 @@ from shutil import copytree
 import pytest
 import trio
 
-from storage.compaction import frames
+from storage.compaction import frames, pool
 from storage.compaction.executor import WORKER_ATTEMPTS, InProcessExecutor, WorkerExecutor
 from storage.compaction.job import (
     CompactionJob,
@@ -81,6 +81,16 @@ async def test_job_runs_here_when_workers_fail_twice(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(executor.pool, "execute", fail)
     assert (await executor.run(JOB)).tables == ()
     assert attempts == [JOB] * WORKER_ATTEMPTS
+    assert executor.fallbacks == 1
+
+
+async def test_job_runs_here_if_it_is_too_long_for_a_message(
+    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool, "MESSAGE_BYTES_MAX", 10, raising=False)
+    executor = WorkerExecutor(OsFileSystem(str(tmp_path)), 1)
+    await nursery.start(executor.serve)
+    assert (await executor.run(JOB)).tables == ()
     assert executor.fallbacks == 1
 
 
