@@ -443,7 +443,7 @@ def _write_tables(backup: BackedUp, target: FileSystem, segment: SegmentHeader) 
             with closing(file):
                 for key, record in chain([first], records):
                     builder.add(key, record)
-                    if builder.bytes_written >= options.table_bytes:
+                    if builder.size_bytes >= options.table_bytes:
                         break
                 added.append(AddedTable(level, builder.finish()))
             number += 1

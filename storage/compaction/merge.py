@@ -340,7 +340,7 @@ class _Outputs:
     def _is_full(self, builder: TableBuilder) -> bool:
         # Each key range that follows needs one more output table.
         is_last = self._created >= self._job.outputs_max - len(self._job.keys)
-        return not is_last and builder.bytes_written >= self._job.table_bytes
+        return not is_last and builder.size_bytes >= self._job.table_bytes
 
     def _start_table(self) -> TableBuilder:
         job = self._job

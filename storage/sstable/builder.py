@@ -78,6 +78,7 @@ class TableBuilder:
         self._unsynced_bytes = 0
         self._offset = 0
         self._separators: list[bytes] = []
+        self._separator_bytes = 0
         self._stored_lengths: list[bytes] = []
         self._smallest: bytes | None = None
         self._largest = b""
@@ -91,6 +92,11 @@ class TableBuilder:
     def bytes_written(self) -> int:
         """Size of the file so far, including entries that are not in blocks yet."""
         return self._offset + self._pending_bytes
+
+    @property
+    def size_bytes(self) -> int:
+        """`bytes_written` and the keys of the index, which may far exceed compressed blocks."""
+        return self.bytes_written + self._separator_bytes
 
     @property
     def entries(self) -> int:
@@ -199,6 +205,7 @@ class TableBuilder:
         if self._smallest is None:
             self._smallest = keys[0]
         self._separators.append(separator(self._largest, keys[0]) if self._separators else keys[0])
+        self._separator_bytes += len(self._separators[-1])
         self._largest = keys[-1]
         stored = self._codec.seal(encode_block(keys, records))
         self._stored_lengths.append(U32.pack(len(stored)))

@@ -284,3 +284,14 @@ def test_a_keyspace_that_is_live_in_only_some_slots_keeps_their_records():
     for key in keys:
         slot = int.from_bytes(key[:2])
         assert key in one_source(entries, live_keyspaces={7: ((slot, slot),)})[0]
+
+
+def test_the_index_counts_for_the_size_of_an_output():
+    """It repeats long keys without compression, and cannot exceed 4 GB."""
+    files = MemoryFiles()
+    keys = [metadata_key(0, b"{a}" + b"k" * 5000 + b"%03d" % number) for number in range(200)]
+    entries = dict.fromkeys(keys, encode_string(1, b"v"))
+    job = job_of(files, [(1, entries)], table_bytes=100_000)
+    result, found, _ = compacted(files, evolve(job, options=TableOptions(compression_level=1)))
+    assert found == entries
+    assert max(table.size for table in result.tables) < 150_000
