@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 #: A tick evicts at most this many keys, unless it needs more to offset its own writes.
 _EVICTIONS_MAX: Final = 1000
+#: A key counts once more for each such part of its length, so that the tombstones fit in a batch.
+_LONG_KEY_BYTES: Final = 16 << 10
 _KEYS_PER_STEP: Final = 16
 #: If a smaller share of the keys has an expiry, the volatile policies use the expiry index,
 #: because searching the cache for such keys would take too long.
@@ -154,9 +156,9 @@ class MemoryLimit:
         self._had_room = excess <= (self._margin_bytes if self._had_room else 0)
         self.is_searching = False
         if excess > 0 and self._may_evict:
-            chosen, freed = self._choose(excess, added)
+            chosen, freed, count = self._choose(excess, added)
             # Freeing some bytes is not enough: each tick may add a key that can be evicted.
-            has_more = self.is_searching or (len(chosen) >= _EVICTIONS_MAX and freed >= added)
+            has_more = self.is_searching or (count >= _EVICTIONS_MAX and freed >= added)
             self.is_exceeded = freed < excess and not has_more
             self._bytes_before -= freed
             return chosen
@@ -208,18 +210,19 @@ class MemoryLimit:
 
     # --- choosing keys ---
 
-    def _choose(self, excess: int, added: int) -> tuple[list[Place], int]:
-        """Returns keys to delete, and their size in bytes."""
-        freed = 0
+    def _choose(self, excess: int, added: int) -> tuple[list[Place], int, int]:
+        """Returns keys to delete, their size in bytes, and their count for `_EVICTIONS_MAX`."""
+        freed = count = 0
         chosen: list[tuple[Database, bytes, Live]] = []
         for database, key, live in self._candidates():
             chosen.append((database, key, live))
             freed += live_bytes(key, live)
-            if freed >= excess or (len(chosen) >= _EVICTIONS_MAX and freed >= added):
+            count += 1 + len(key) // _LONG_KEY_BYTES
+            if freed >= excess or (count >= _EVICTIONS_MAX and freed >= added):
                 break
         for database, key, live in chosen:
             database.hot[hash(key) & SHARD_MASK][key] = live
-        return [(database, key) for database, key, _ in chosen], freed
+        return [(database, key) for database, key, _ in chosen], freed, count
 
     def _candidates(self) -> Iterator[tuple[Database, bytes, Live]]:
         """Yields keys to evict, best first. It may take them out of the cache; see `_choose`."""

@@ -187,6 +187,18 @@ def test_a_lower_limit_frees_memory() -> None:
     assert server.ask(client, "DBSIZE", "SET a 1") == b":400\r\n" + OOM
 
 
+def test_long_keys_are_evicted_although_one_batch_cannot_hold_their_tombstones() -> None:
+    limit = {"wal_record_bytes_max": 20 << 20}
+    server = SimulatedServer(storage=limit, key_size_max_bytes=1 << 20).open()
+    client = server.connect()
+    for number in range(50):
+        server.ask(client, request("SET", f"{number}{'k' * 500_000}", 1))
+    lowering = f"CONFIG SET maxmemory-policy allkeys-lru maxmemory {LIMIT}"
+    assert server.ask(client, lowering, "SET a 1") == b"+OK\r\n" * 2
+    server.ask(client, "PING")  # its tick evicts the rest
+    assert server.ask(client, "DBSIZE") in (b":0\r\n", b":1\r\n")
+
+
 def test_keys_deleted_before_there_was_a_limit_do_not_count() -> None:
     server = SimulatedServer().open()
     client = server.connect()
