@@ -46,7 +46,7 @@ from meridian_resp.keyspace.values import (
 )
 from storage import StorageError
 from storage.entry_format import EntryKind, decode_effects
-from storage.keys import metadata_key, slot_of
+from storage.keys import SHORT_KEY_BYTES_MAX, metadata_key, slot_of
 from storage.records import WriteBatch, encode_tombstone
 
 if TYPE_CHECKING:
@@ -251,7 +251,8 @@ class Database:
         if not isinstance(value, Collection) or not is_living(entry, state.now_ms):
             return False
         count, memory_bytes = len(value), value.memory_bytes()
-        if fields := value.remove_expired(state.now_ms, slices.SLICE_ELEMENTS):
+        # Each tombstone repeats the key, and a field has two.
+        if fields := value.remove_expired(state.now_ms, slices.slice_length(1, len(key))):
             self.cache_bytes += value.memory_bytes() - memory_bytes
             state.jobs.changed(self, key)
             if state.on_fields_expired is not None:
@@ -262,6 +263,8 @@ class Database:
             value.note_unlogged(fields)  # the value may still be cached after a promotion
         elif key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
+            if len(key) > SHORT_KEY_BYTES_MAX:
+                state.long_bytes += 2 * len(key) * len(fields)
             self.follow_expiries(key, entry)
             state.note_change(self, key)
             for observer in state.observers or ():

@@ -29,7 +29,7 @@ from meridian_resp.config.settings import Settings
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.expiry_index import BUCKET_MS, ExpiryIndex
 from meridian_resp.keyspace.jobs import NotInMemory
-from meridian_resp.keyspace.keyspace import Keyspace
+from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX, Keyspace
 from meridian_resp.keyspace.scanning import walk_expiring
 from meridian_resp.keyspace.values import has_expired_fields
 from meridian_resp.server.beats import next_beat
@@ -240,7 +240,7 @@ class Expiry:
                 if state.now_ms < self._hash_taken_ms:  # the clock went back; fields may remain
                     state.field_index.add(self._hash_taken_ms, *self._hash)
                 self._hash = None
-            if self._monotonic() > deadline:
+            if self._monotonic() > deadline or state.long_bytes > TICK_BATCH_BYTES_MAX:
                 return True
         return False
 

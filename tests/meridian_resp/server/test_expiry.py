@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import pytest
 import trio
 
+from meridian_resp.server import expiry
 from meridian_resp.server.expiry import BUSY_S, CYCLE_S
 from storage import StorageError
 from storage.keys import metadata_key
@@ -143,6 +144,24 @@ async def test_keys_above_a_lowered_size_limit_can_still_be_deleted(
         assert keys_left(server) == 1
         assert (await client.ask(f"APPEND {other} v")).startswith(b"-ERR key is too long")
         assert await client.ask(f"DEL {other}") == b":1\r\n"
+
+
+@pytest.mark.parametrize("is_active", [False, True])
+async def test_the_fields_of_a_long_key_expire_although_one_batch_cannot_hold_them(
+    is_active: bool, monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    """Each tombstone repeats the key."""
+    monkeypatch.setattr(expiry, "TICK_BATCH_BYTES_MAX", 100_000, raising=False)
+    key, limit = "k" * 20_000, {"wal_record_bytes_max": 1 << 20}
+    async with serving(storage=limit, key_size_max_bytes=1 << 20) as server:
+        server.node.expiry.is_active = is_active
+        client = LiveClient(server.io.connect())
+        await client.ask(f"HSET {key} stays {'v' * 2000}")
+        for number in range(60):
+            await client.ask(f"HSETEX {key} PXAT {START_MS + 60_000} FIELDS 1 {number} v")
+        await trio.sleep(62)
+        assert server.node.keyspace.counters.expired_fields == 60 * is_active
+        assert await client.ask(f"HLEN {key}") == b":1\r\n"
 
 
 def test_a_cycle_is_bounded_in_time() -> None:
