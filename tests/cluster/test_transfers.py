@@ -280,7 +280,7 @@ async def test_a_cancelled_move_leaves_nothing_behind(autojump_clock: MockClock)
         )
 
 
-@pytest.mark.parametrize("what", ["data", "metadata", "slots", "cluster"])
+@pytest.mark.parametrize("what", ["data", "a bit", "metadata", "slots", "cluster"])
 async def test_a_damaged_snapshot_is_fetched_again(
     autojump_clock: MockClock, what: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -288,6 +288,9 @@ async def test_a_damaged_snapshot_is_fetched_again(
         match what, message:
             case "data", FileData():
                 return replace(message, data=message.data[::-1])
+            case "a bit", FileData(offset=0, data=data):
+                # In a block, which installing the table does not read.
+                return replace(message, data=bytes([data[0] ^ 1]) + data[1:])
             case "metadata", SnapshotOffer():
                 return replace(message, tables=[table[:-3] for table in message.tables])
             case "slots", SnapshotOffer():
@@ -320,6 +323,20 @@ async def test_a_snapshot_that_is_damaged_on_the_senders_disk_is_made_again(
         await pair.run_to_end()
         assert pair.b.records() == pair.a.records()
         assert "the file of a snapshot is damaged" in caplog.text
+
+
+async def test_a_snapshot_that_is_damaged_on_the_receivers_disk_is_fetched_again(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    def damage(number: int, call: str, name: str) -> None:
+        if call == "sync" and name.endswith(".sst") and not caplog.text:
+            pair.b.files.open_append(name).write_at(100, bytes(100))
+
+    async with running() as pair:
+        pair.b.files.on_call = damage
+        await pair.run_to_end()
+        assert pair.b.records() == pair.a.records()
+        assert "it differs from what was written" in caplog.text
 
 
 async def test_a_snapshot_that_cannot_be_installed_is_removed_and_fetched_again(

@@ -102,10 +102,11 @@ async def test_a_failed_copy_frees_its_space(failing: str, autojump_clock: Clock
     assert await read(files) == expected
 
 
+@pytest.mark.parametrize("right_reads", [0, 1])
 async def test_a_wrong_read_is_not_copied(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: Clock
+    right_reads: int, monkeypatch: pytest.MonkeyPatch, autojump_clock: Clock
 ) -> None:
-    read_rightly, wrong = CrashableFileSystem.read, [True]
+    read_rightly, wrong = CrashableFileSystem.read, [True] + [False] * right_reads
 
     def read_wrongly(files: CrashableFileSystem, name: str, offset: int, length: int) -> bytes:
         data = read_rightly(files, name, offset, length)

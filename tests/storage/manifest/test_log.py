@@ -240,7 +240,8 @@ def test_edit_that_does_not_fit_writes_nothing():
 def test_current_is_checked():
     """CURRENT gives exactly the name of a manifest, or corruption."""
     assert decode_current(encode_current(manifest_name(7))) == (manifest_name(7), 7)
-    for damaged in (b"", b"MANIFEST_0000000007\n", encode_current("LOCK"), b"\xff \xff"):
+    other = encode_current(manifest_name(7)).replace(b"7 ", b"6 ")
+    for damaged in (b"", b"MANIFEST_0000000007\n", encode_current("LOCK"), b"\xff \xff", other):
         with pytest.raises(CorruptionError):
             decode_current(damaged)
 
@@ -320,7 +321,8 @@ def test_damaged_and_newer_headers_are_refused():
     assert len(header + mark) == HEADER_BYTES
     assert decode_header(header + mark, "m", 9) == (checksum(header), 1234)
     damaged = header[:-1] + bytes((header[-1] ^ 1,))
-    for data in (header, damaged + mark, header + bytes(len(mark))):
+    damaged_version = header[:11] + b"\x03" + header[12:]
+    for data in (header, damaged + mark, damaged_version + mark, header + bytes(len(mark))):
         with pytest.raises(CorruptionError):
             decode_header(data, "m", 9)
     with pytest.raises(CorruptionError, match="says manifest 9"):

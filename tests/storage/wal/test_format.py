@@ -37,6 +37,13 @@ def test_no_flipped_bit_gives_another_header(place: int) -> None:
         decode_header(bytes(data), "name")
 
 
+def test_a_damaged_version_is_reported_as_damage() -> None:
+    data = bytearray(HEADER.encode(77))
+    data[11] ^= 0x10
+    with pytest.raises(CorruptionError, match="checksum"):
+        decode_header(bytes(data), "name")
+
+
 def test_mark_that_was_half_written_leaves_the_former_one() -> None:
     former, new = HEADER.encode(77), HEADER.encode(500)
     for end in range(MARK_AT, HEADER_BYTES + 1):

@@ -54,7 +54,7 @@ from tools.ctl.backup.files import (
 from tools.ctl.backup.restoring import check
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace
-from tools.ctl.transfer.server import Server
+from tools.ctl.transfer.server import Server, as_bytes
 
 DEBUG = ("--enable-debug-command", "yes")
 GOLDEN = Path(__file__).parents[2] / "golden" / "backup-1"
@@ -534,6 +534,46 @@ def test_every_byte_is_checked(tmp_path: Path) -> None:
                 list(check(str(copy), read_manifest(str(copy)), Pace()))
             flip(path, offset)
     list(check(str(copy), read_manifest(str(copy)), Pace()))
+
+
+def test_a_damaged_block_is_not_yielded(tmp_path: Path) -> None:
+    """A restore sends each block before it knows the SHA-256 of the file."""
+    copy = shutil.copytree(GOLDEN, tmp_path / "b")
+    (part,) = read_manifest(str(copy)).parts
+    flip(copy / part.name, 40)
+    with pytest.raises(CorruptionError, match="checksum of a block"):
+        next(read_blocks(str(copy), part))
+
+
+def test_an_intact_part_of_another_backup_is_refused() -> None:
+    (part,) = read_manifest(str(GOLDEN)).parts
+    with pytest.raises(CorruptionError, match="not the file that the manifest describes"):
+        list(read_blocks(str(GOLDEN), msgspec.structs.replace(part, sha256="0" * 64)))
+
+
+def test_a_block_that_is_damaged_in_transit_is_fetched_again(
+    source: redis.Redis, target: redis.Redis, tmp_path: Path
+) -> None:
+    source.set("key", "intact")
+    damaged: list[bytes] = []
+
+    class Damaging(Connection):
+        def pipeline(self, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
+            for answer in super().pipeline(requests):
+                if isinstance(answer, list) and not damaged:
+                    damaged.append(block := as_bytes(answer[2]))
+                    answer[2] = block.replace(b"intact", b"broken")
+                yield answer
+
+    pace, address = Pace(sleep=lambda _: None), Address(port=port_of(source))
+    steps = Fetching(lambda: Damaging(address, timeout_s=60), str(tmp_path), pace, 0).run()
+    with pytest.raises(StopIteration) as stop:
+        while True:
+            next(steps)
+    write_manifest(str(tmp_path), stop.value.value)
+    assert b"intact" in damaged[0]
+    assert ctl(target, "restore", tmp_path) == 0
+    assert target.get("key") == b"intact"
 
 
 @pytest.mark.parametrize("slots", [[(0, 9), (11, 16383)], [(0, 9), (9, 16383)], []])
