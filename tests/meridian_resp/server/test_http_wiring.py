@@ -12,10 +12,10 @@ import trio
 from compat_tests.ports import free_port
 from meridian_resp.config.sources import Origin, Provenance
 from meridian_resp.server import http_endpoint
-from meridian_resp.server.http_wiring import serve_http
+from meridian_resp.server.http_wiring import serve_http, slow_commands
 from storage.errors import CorruptionError
 from tests.harness.failing_files import FailWhile
-from tests.harness.simulated_server import LiveClient, serving
+from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
 
 
 async def get(port: int, path: str) -> tuple[int, bytes]:
@@ -61,6 +61,14 @@ async def test_pages_show_the_node() -> None:
             assert code == 503
             assert b"writes are refused" in body
             nursery.cancel_scope.cancel()
+
+
+def test_the_status_shows_no_arguments_and_no_new_names_of_commands() -> None:
+    server = SimulatedServer(slowlog_log_slower_than_us=0)
+    server.table.rename(b"set", b"secret-name")
+    server.open().ask(server.connect(), "secret-name secret-key secret-value")
+    (shown,) = slow_commands(server.node)
+    assert shown["command"] == "set" and "secret" not in json.dumps(shown)
 
 
 async def test_a_port_in_use_is_named(caplog: pytest.LogCaptureFixture) -> None:

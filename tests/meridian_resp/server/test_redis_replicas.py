@@ -428,6 +428,17 @@ async def test_sync_is_refused(server: SimulatedServer, autojump_clock: MockCloc
     assert (await connect(server).ask("SYNC")).startswith(b"-TRYAGAIN")
 
 
+async def test_permissions_hold_after_a_replica_has_attached(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    """The first replica changes the tables of commands that need no check of permissions."""
+    client = connect(server)
+    await client.ask("ACL SETUSER app on nopass ~a +@all -hget", "AUTH app x")
+    await attach(server)
+    for command in ("GET b", "SET b 1", "HGET a f"):
+        assert (await client.ask(command)).startswith(b"-NOPERM")
+
+
 async def test_writes_can_require_a_replica(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:
