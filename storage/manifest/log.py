@@ -54,7 +54,7 @@ MARK_AT = _HEADER.size  # 24
 HEADER_BYTES = MARK_AT + MARK_BYTES  # 48
 _RECORD = struct.Struct(">II")
 RECORD_BYTES = _RECORD.size  # 8
-#: An edit with more bytes of keys is written as a snapshot, with a record for each table.
+#: An edit with more bytes of keys is written as a snapshot, in several records.
 _KEY_BYTES_MAX = 256 << 20
 
 
@@ -370,17 +370,30 @@ def decode_current(data: bytes) -> tuple[str, int]:
 
 
 def _is_long(edit: VersionEdit) -> bool:
-    bounds = sum(len(added.table.smallest) + len(added.table.largest) for added in edit.added)
+    bounds = sum(map(_key_bytes, edit.added))
     return bounds + sum(len(pointer.key) for pointer in edit.pointers) > _KEY_BYTES_MAX
+
+
+def _key_bytes(added: AddedTable) -> int:
+    return len(added.table.smallest) + len(added.table.largest)
 
 
 def _split(snapshot: VersionEdit) -> list[VersionEdit]:
     """Divides a snapshot into edits that fit into a record. A key is shorter than a log record."""
     if not _is_long(snapshot):
         return [snapshot]
+    # Replay copies the keys of all tables for each record, so there must be few records.
+    groups: list[list[AddedTable]] = []
+    size = 0
+    for added in snapshot.added:
+        size += _key_bytes(added)
+        if not groups or size > _KEY_BYTES_MAX:
+            groups.append([])
+            size = _key_bytes(added)
+        groups[-1].append(added)
     return [
         evolve(snapshot, added=(), pointers=()),
-        *[VersionEdit(added=(added,)) for added in snapshot.added],
+        *[VersionEdit(added=tuple(group)) for group in groups],
         *[VersionEdit(pointers=(pointer,)) for pointer in snapshot.pointers],
     ]
 

@@ -92,6 +92,19 @@ def test_long_keys_of_many_tables_are_not_in_one_record(monkeypatch):
     assert state.snapshot() == open_manifest(files).state.snapshot()
 
 
+def test_a_long_snapshot_takes_few_records(monkeypatch):
+    """Replay copies the keys of all tables for each record."""
+    monkeypatch.setattr(manifest_log, "_KEY_BYTES_MAX", 3000)
+    files, log = filled(0)
+    keys = [bytes([number]) * 20 for number in range(1, 101)]
+    added = [AddedTable(key[0] % 2, TableMetadata(key[0], 1, key, key, 1)) for key in keys]
+    state = log.append(VersionEdit(tuple(added)))
+    name = manifest_name(log.number)
+    seed, _ = decode_header(files.read(name), name, log.number)
+    assert len(list(iterate_records(files.read(name), seed))) == 3
+    assert state == open_manifest(files).state
+
+
 def test_rotation_keeps_the_file_short():
     files, log = filled(0, rotate_bytes=4000)
     for number in range(1000):
