@@ -37,6 +37,7 @@ from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.reactor import Reactor
 from storage import StorageError
 from storage.engine import Engine
+from storage.keys import SHORT_KEY_BYTES_MAX
 from storage.wakeup import Wakeup
 
 CYCLE_S: Final = 0.002
@@ -136,7 +137,8 @@ class Expiry:
         due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
         while due:
             self._look_at(due)
-            if self._monotonic() > keys_deadline:
+            is_full = keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX
+            if is_full or self._monotonic() > keys_deadline:
                 break
             due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
         has_more = bool(due)
@@ -206,16 +208,22 @@ class Expiry:
         return has_more
 
     def _look_at(self, due: list[tuple[int, bytes]]) -> None:
-        """Deletes the keys that have really expired."""
-        keyspace = self._keyspace
+        """Deletes the keys that have really expired, as far as their tombstones fit in a batch."""
+        keyspace, state = self._keyspace, self._keyspace.state
         for keyspace_id, key in due:
+            if state.long_bytes > TICK_BATCH_BYTES_MAX:
+                state.expiry_index.add(state.now_ms - BUCKET_MS, keyspace_id, key)
+                continue
+            deletions = len(state.pending)
             database = self._find(keyspace_id, key)
             try:
                 live = None if database is None else database.get(key)
             except StorageError:
                 continue  # commands that read this key report the damage
-            if has_expired_fields(live, keyspace.state.now_ms):  # reported by compaction
-                keyspace.state.field_index.add(keyspace.state.now_ms, keyspace_id, key)
+            if len(key) > SHORT_KEY_BYTES_MAX and len(state.pending) > deletions:
+                state.long_bytes += len(key)
+            if has_expired_fields(live, state.now_ms):  # reported by compaction
+                state.field_index.add(state.now_ms, keyspace_id, key)
         if keyspace.effects.pending:
             keyspace.apply()
 

@@ -164,6 +164,19 @@ async def test_the_fields_of_a_long_key_expire_although_one_batch_cannot_hold_th
         assert await client.ask(f"HLEN {key}") == b":1\r\n"
 
 
+async def test_long_keys_expire_although_one_batch_cannot_hold_their_tombstones(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    monkeypatch.setattr(expiry, "TICK_BATCH_BYTES_MAX", 100_000)
+    limit = {"wal_record_bytes_max": 1 << 20}
+    async with serving(storage=limit, key_size_max_bytes=1 << 20) as server:
+        client = LiveClient(server.io.connect())
+        for number in range(60):
+            await client.ask(f"SET {number}{'k' * 30_000} v PXAT {START_MS + 60_000}")
+        await trio.sleep(62)
+        assert await client.ask("DBSIZE") == b":0\r\n"
+
+
 def test_a_cycle_is_bounded_in_time() -> None:
     server = SimulatedServer().open()
     fill(server, 2000, 100)
