@@ -251,8 +251,9 @@ class Database:
         if not isinstance(value, Collection) or not is_living(entry, state.now_ms):
             return False
         count, memory_bytes = len(value), value.memory_bytes()
-        # Each tombstone repeats the key, and a field has two.
-        if fields := value.remove_expired(state.now_ms, slices.slice_length(1, len(key))):
+        # In a large hash, each field gets two tombstones, which repeat the key.
+        key_bytes = len(key) if entry.generation and len(key) > SHORT_KEY_BYTES_MAX else 0
+        if fields := value.remove_expired(state.now_ms, slices.slice_length(1, key_bytes)):
             self.cache_bytes += value.memory_bytes() - memory_bytes
             state.jobs.changed(self, key)
             if state.on_fields_expired is not None:
@@ -263,8 +264,7 @@ class Database:
             value.note_unlogged(fields)  # the value may still be cached after a promotion
         elif key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
-            if len(key) > SHORT_KEY_BYTES_MAX:
-                state.long_bytes += 2 * len(key) * len(fields)
+            state.long_bytes += 2 * key_bytes * len(fields)
             self.follow_expiries(key, entry)
             state.note_change(self, key)
             for observer in state.observers or ():

@@ -164,6 +164,20 @@ async def test_the_fields_of_a_long_key_expire_although_one_batch_cannot_hold_th
         assert await client.ask(f"HLEN {key}") == b":1\r\n"
 
 
+async def test_watch_removes_all_expired_fields_of_a_small_hash_with_a_long_key(
+    autojump_clock: object,
+) -> None:
+    key = "k" * 50_000
+    async with serving(key_size_max_bytes=1 << 20) as server:
+        server.node.expiry.is_active = False
+        client = LiveClient(server.io.connect())
+        await client.ask(f"HSET {key} stays v")
+        await client.ask(f"HSETEX {key} PX 500 FIELDS 3 a v b v c v")
+        await trio.sleep(1)
+        await client.ask(f"WATCH {key}")
+        assert (await client.ask("MULTI", f"HLEN {key}", "EXEC")).endswith(b"*1\r\n:1\r\n")
+
+
 async def test_long_keys_expire_although_one_batch_cannot_hold_their_tombstones(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
