@@ -140,10 +140,10 @@ class Snapshots:
         return sizes[slots]
 
     def _measure(self, slots: Slots) -> int:
-        size = 0
+        size, version = 0, self._tables.version
         for part in key_ranges(slots):
-            for metadata in self._tables.version.tables():
-                if metadata.overlaps(part.start, part.end):
+            for level in range(len(version.levels)):
+                for metadata in version.overlapping(level, part.start, part.end):
                     table = self._tables.table(metadata.number)
                     if isinstance(table, Table):
                         size += table.size_between(part.start, part.end)

@@ -24,6 +24,7 @@ from storage.keys import PACK_SHORT_KEY
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
+from storage.sstable.metadata import TableMetadata
 from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
@@ -781,3 +782,29 @@ async def test_a_group_that_is_dropped_during_an_installation_does_not_return_wi
         await engine.snapshots.install({2: PartitionSnapshot(engine.groups.logs[2].state(), ())})
         async with running(files.crash_clone(Random(1), "dropped")) as found:
             assert list(found.groups.logs) == [2]
+
+
+async def test_the_size_of_a_partition_does_not_examine_every_table_for_every_range(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slots = tuple((slot, slot) for slot in range(0, 60, 2))
+    effects = [(PACK_SHORT_KEY[1](slot, 0, b"k"), encode_string(9, b"")) for slot, _ in slots]
+    files = CrashableFileSystem()
+    async with running(CrashableFileSystem()) as source, running(files) as target:
+        source.groups.create({2: GroupState(slots=slots)})
+        log = source.groups.logs[2]
+        source.groups.append([log], [encode_effects(2, 1, 1, 9, effects)])
+        source.groups.apply(log, 1)
+        await source.flush()
+        snapshot, contents = await make(source)
+        assert len(snapshot.tables) == len(slots)
+        await install(target, snapshot, contents)
+        calls, overlaps = count(), TableMetadata.overlaps
+
+        def counted(table: TableMetadata, start: bytes, end: bytes) -> bool:
+            next(calls)
+            return overlaps(table, start, end)
+
+        monkeypatch.setattr(TableMetadata, "overlaps", counted)
+        assert target.snapshots.size_bytes(slots) > 0
+        assert next(calls) <= len(slots)
