@@ -50,6 +50,7 @@ class SaveQueue:
         self._saves: deque[_Save] = deque()
         self._rewritten_bytes = 0
         self._grown_bytes = 0
+        self._is_rewrite_requested = False
 
     def __len__(self) -> int:
         return len(self._saves)
@@ -69,18 +70,23 @@ class SaveQueue:
         else:
             action(now)
 
+    def request_rewrite(self) -> None:
+        self._is_rewrite_requested = True
+
     def needs_rewrite(self, bytes_min: int) -> bool:
-        """Returns whether the journal has grown enough for a rewrite, or `is_failing` is set.
+        """Returns whether a rewrite was requested, the journal has grown enough, or it is failing.
 
         A retry without a rewrite must read the current file, which may be damaged.
         """
         if self.is_failing and not any(save.is_rewrite for save in self._saves):
             return True
-        return self._grown_bytes > max(bytes_min, 2 * self._rewritten_bytes)
+        is_large = self._grown_bytes > max(bytes_min, 2 * self._rewritten_bytes)
+        return is_large or self._is_rewrite_requested
 
     def rewrite(self, records: Sequence[Record]) -> None:
         """Replaces the journal. The records must include the changes that are still queued."""
         self._grown_bytes = 0
+        self._is_rewrite_requested = False
         self._rewritten_bytes = self._push(_Save(records, None, is_rewrite=True))
 
     def next_write(self) -> Write:

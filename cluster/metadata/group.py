@@ -254,6 +254,8 @@ class MetadataGroup:
             self.stable.set_snapshot(Snapshot(last.index, last.term, configuration))
             self._snapshot_map = self.map
             self.stable.compact(max(last.index - self._options.kept_entries, 0))
+            # Only a rewrite saves the snapshot. Without it, each start repeats all these commands.
+            self._saves.request_rewrite()
         return outcomes
 
     def _publish(self, newer: ClusterMap | None, changes: list[Change], now: float) -> None:

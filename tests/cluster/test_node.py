@@ -16,10 +16,13 @@ from attrs import evolve
 from cluster.errors import ClusterError, ClusterStopped
 from cluster.identity import Endpoint
 from cluster.journal.file_format import HEADER_BYTES, file_number
+from cluster.journal.journal import newest_content
 from cluster.journal.records import Record, RecordKind
 from cluster.journal.reserve import RESERVE_BYTES
 from cluster.journal.state_directory import open_state
 from cluster.metadata.commands import Proposal, SetConfigEpoch, SetSetting
+from cluster.metadata.options import MetadataOptions
+from cluster.metadata.records import recover
 from cluster.node import ClusterNode, open_node
 from cluster.options import ClusterOptions, ControlOptions, NodeLimits, TlsFiles
 from cluster.overview import Overview
@@ -127,6 +130,17 @@ async def test_a_node_that_restarts_often_compacts_its_journal(tmp_path: Path) -
                 await node.request(SetSetting("last", str(number).zfill(400)))
     # Each start copies the journal to a file with the next number, and so does each compaction.
     assert max(filter(None, map(file_number, files.names()))) > 1 + restarts
+
+
+async def test_a_start_replays_no_commands_from_before_the_last_snapshot(tmp_path: Path) -> None:
+    control = ControlOptions(metadata=MetadataOptions(snapshot_entries=10, kept_entries=2))
+    files = CrashableFileSystem()
+    async with running(evolve(options_for(tmp_path), control=control), files) as node:
+        await node.request(Form())
+        for number in range(35):
+            await node.request(SetSetting("last", str(number)))
+    content = newest_content(files.crash_clone(Random(1), "dropped"), None)
+    assert len(recover(content.records).group.entries) <= 10
 
 
 async def test_two_nodes_meet_change_the_map_and_part(tmp_path: Path) -> None:
