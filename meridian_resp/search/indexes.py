@@ -223,8 +223,9 @@ class Indexes:
         partitions = self._keyspace.partitions
         databases = self._keyspace.databases[:1] if partitions is None else [*partitions.led]
         self._failures = {one: why for one, why in self._failures.items() if one in wanted}
+        served = set(databases)
         for index, definition in list(self._owners.items()):
-            if definition.digest not in wanted or index.database not in databases:
+            if definition.digest not in wanted or index.database not in served:
                 self._close(index)
         for digest, definition in wanted.items():
             for database in () if digest in self._failures else databases:
