@@ -16,6 +16,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property, lru_cache
+from heapq import heappop, heappush
 
 from cluster.identity import NodeId
 from cluster.placement.domains import Domains
@@ -26,6 +27,8 @@ from cluster.slots import SLOT_COUNT
 PARTITIONS_MIN = 128
 #: Enough to balance the leaders within a few percent.
 LED_PER_NODE = 16
+#: A partition's number of moves in this plan, a hash, and its number. The lowest moves first.
+_Rank = tuple[int, int, int]
 
 
 def partitions_wanted(node_count: int) -> int:
@@ -86,6 +89,8 @@ class _Layout:
         self._nodes = tuple(nodes)
         self._changes: dict[int, int] = dict.fromkeys(partitions, 0)
         self._salts = {node.node: place_of(node.node) for node in nodes}
+        #: By giver and taker, a heap of partitions. Without it, levelling takes quadratic time.
+        self._candidates: dict[NodeId, dict[NodeId, list[_Rank]]] = {n: {} for n in self.of_node}
 
     @cached_property
     def _ring(self) -> Ring:
@@ -120,20 +125,16 @@ class _Layout:
         One that was not changed yet by this plan is preferred: a partition makes one move at a
         time.
         """
-        salt = self._salts[taker]
-        best: tuple[int, int, int] | None = None
-        for number in self.of_node[giver]:
-            if self.pinned.get(number) == giver:
-                continue
-            if taker not in self.leaders and self.held[number][0] == giver:
-                continue
-            rank = (self._changes[number], (number * 0x9E3779B97F4A7C15 ^ salt) % 2**64, number)
-            if best is not None and rank >= best:
-                continue
-            rest = [node for node in self.held[number] if node != giver]
-            if self.domains.has_room(rest, taker):
-                best = rank
-        return None if best is None else best[2]
+        heap = self._candidates[giver].get(taker)
+        if heap is None:
+            heap = sorted([self._rank(number, taker) for number in self.of_node[giver]])
+            self._candidates[giver][taker] = heap
+        while heap:
+            changes, _, number = heap[0]
+            if changes == self._changes[number] and self._may_move(number, giver, taker):
+                return number
+            heappop(heap)  # `hand_over` adds the partition again when its replicas change
+        return None
 
     def hand_over(self, item: int, giver: NodeId, taker: NodeId) -> None:
         """Replaces the giver by the taker, at the same place of the list."""
@@ -142,6 +143,19 @@ class _Layout:
         self.of_node[giver].remove(item)
         self.of_node[taker].add(item)
         self._changes[item] += 1
+        for node in held:
+            for other, heap in self._candidates[node].items():
+                heappush(heap, self._rank(item, other))
+
+    def _rank(self, number: int, taker: NodeId) -> _Rank:
+        mixed = (number * 0x9E3779B97F4A7C15 ^ self._salts[taker]) % 2**64
+        return self._changes[number], mixed, number
+
+    def _may_move(self, number: int, giver: NodeId, taker: NodeId) -> bool:
+        held = self.held[number]
+        if self.pinned.get(number) == giver or (taker not in self.leaders and held[0] == giver):
+            return False
+        return self.domains.has_room([node for node in held if node != giver], taker)
 
     def _give(self, number: int, node: NodeId) -> None:
         self.held[number].append(node)
