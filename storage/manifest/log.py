@@ -42,7 +42,7 @@ from storage.manifest.edit import (
     decode_edit,
     encode_edit,
 )
-from storage.manifest.version import Version
+from storage.manifest.version import Version, VersionBuilder
 from storage.wal.durable_mark import MARK_BYTES, decode_mark, encode_mark
 
 FORMAT = 2
@@ -80,9 +80,13 @@ class ManifestState:
         Raises:
             CorruptionError: the edit does not fit the layout.
         """
+        version = self.version.apply(edit) if edit.added or edit.removed else self.version
+        return self._after(edit, version)
+
+    def _after(self, edit: VersionEdit, version: Version) -> ManifestState:
         highest = max((added.table.number for added in edit.added), default=0)
         return ManifestState(
-            version=self.version.apply(edit) if edit.added or edit.removed else self.version,
+            version=version,
             next_file_number=max(self.next_file_number, edit.next_file_number or 0, highest + 1),
             values={**self.values, **edit.values},
             pointers={**self.pointers, **{part.level: part.key for part in edit.pointers}},
@@ -282,20 +286,22 @@ def open_manifest(
         raise CorruptionError(name, None, f"the file is missing, but {CURRENT} names it")
     data = files.read(name)
     seed, durable = decode_header(data, name, number)
-    state = ManifestState()
+    state, builder = ManifestState(), VersionBuilder(Version())
     start = end = HEADER_BYTES
     for body in iterate_records(data, seed):
         try:
-            state = state.apply(decode_edit(body))
+            edit = decode_edit(body)
+            builder.apply(edit)
         except CorruptionError as error:
             raise CorruptionError(name, end, error.detail) from error
+        state = state._after(edit, state.version)
         start, end = end, end + RECORD_BYTES + len(body)
     if end < durable:
         detail = f"the record is invalid, but the file was durable up to byte {durable}"
         raise CorruptionError(name, end, detail)
     if not is_read_only:  # the tables of a dropped edit are removed
         confirm_read(files, name, data)
-    log = ManifestLog(files, state, rotate_bytes=rotate_bytes)
+    log = ManifestLog(files, evolve(state, version=builder.finish()), rotate_bytes=rotate_bytes)
     log._number, log._last_record = number, (start, data[start:end])
     if end == len(data) and not is_read_only:
         log._file = files.open_append(name)
@@ -382,7 +388,6 @@ def _split(snapshot: VersionEdit) -> list[VersionEdit]:
     """Divides a snapshot into edits that fit into a record. A key is shorter than a log record."""
     if not _is_long(snapshot):
         return [snapshot]
-    # Replay copies the keys of all tables for each record, so there must be few records.
     groups: list[list[AddedTable]] = []
     size = 0
     for added in snapshot.added:

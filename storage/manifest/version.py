@@ -96,29 +96,12 @@ class Version:
             CorruptionError: the edit removes a missing table, adds an existing one, or breaks an
                 invariant.
         """
-        levels = [list(level) for level in self.levels]
-        for removed in edit.removed:
-            tables = levels[removed.level] if removed.level < len(levels) else []
-            kept = [table for table in tables if table.number != removed.number]
-            if len(kept) == len(tables):
-                detail = (
-                    f"an edit removes table {removed.number}, absent from level {removed.level}"
-                )
-                raise CorruptionError("", None, detail)
-            levels[removed.level] = kept
-        for added in edit.added:
-            while added.level >= len(levels):
-                levels.append([])
-            if added.level == 0:
-                levels[0].insert(0, added.table)
-            else:
-                levels[added.level].append(added.table)
-        for level in levels[1:]:
-            level.sort(key=_smallest)
-        version = Version(tuple(map(tuple, levels)))
+        builder = VersionBuilder(self)
+        builder.apply(edit)
+        version = builder.finish()
         problem = version.problem()
         if problem is not None:
-            raise CorruptionError("", None, f"an edit leads to an invalid layout: {problem}")
+            raise _invalid_layout(problem)
         return version
 
     def problem(self) -> str | None:
@@ -139,6 +122,56 @@ class Version:
         assert self.problem() is None, self.problem()
         assert self.levels and (len(self.levels) == 1 or self.levels[-1])
         assert all(table.smallest <= table.largest <= table.end for table in self.tables())
+
+
+class VersionBuilder:
+    """Applies edits to a valid version. An edit costs a bisection for each table that it names."""
+
+    def __init__(self, version: Version) -> None:
+        self._levels = [list(level) for level in version.levels]
+        self._tables = {table.number: table for table in version.tables()}
+
+    def apply(self, edit: VersionEdit) -> None:
+        """Raises the errors of `Version.apply`. The builder is unusable afterwards."""
+        for removed in edit.removed:
+            self._remove(removed.level, removed.number)
+        for added in edit.added:
+            self._add(added.level, added.table)
+
+    def finish(self) -> Version:
+        return Version(tuple(map(tuple, self._levels)))
+
+    def _remove(self, level: int, number: int) -> None:
+        tables = self._levels[level] if level < len(self._levels) else []
+        table = self._tables.pop(number, None)
+        if table is not None:
+            first = bisect_left(tables, table.smallest, key=_smallest) if level else 0
+            for index in range(first, len(tables)):
+                if tables[index].number == number:
+                    del tables[index]
+                    return
+        detail = f"an edit removes table {number}, absent from level {level}"
+        raise CorruptionError("", None, detail)
+
+    def _add(self, level: int, table: TableMetadata) -> None:
+        if table.number in self._tables:
+            raise _invalid_layout("a table is listed twice")
+        if table.smallest >= table.end:
+            raise _invalid_layout("a table ends before it begins")
+        while level >= len(self._levels):
+            self._levels.append([])
+        tables, index = self._levels[level], 0
+        if level:
+            # The tables before `index` begin before the end of the new one.
+            index = bisect_left(tables, table.end, key=_smallest)
+            if index and tables[index - 1].end > table.smallest:
+                raise _invalid_layout(f"tables of level {level} overlap or are out of order")
+        tables.insert(index, table)
+        self._tables[table.number] = table
+
+
+def _invalid_layout(problem: str) -> CorruptionError:
+    return CorruptionError("", None, f"an edit leads to an invalid layout: {problem}")
 
 
 def _smallest(table: TableMetadata) -> bytes:

@@ -458,3 +458,20 @@ def test_a_damaged_current_is_replaced_after_a_failed_rotation(monkeypatch):
     files.create(CURRENT).append(b"damage")
     log.append(value(3))
     assert found(open_manifest(files).state) >= {1, 3}
+
+
+def test_replay_does_not_examine_every_table_for_every_edit(monkeypatch):
+    files, count = MemoryFiles(), 200
+    log = open_manifest(files)
+    for number in range(count):
+        key = number.to_bytes(2)
+        log.append(VersionEdit(added=(AddedTable(1, TableMetadata(number, 1, key, key)),)))
+    examined = []
+
+    def end(table):
+        examined.append(table)
+        return table.largest + b"\x00"
+
+    monkeypatch.setattr(TableMetadata, "end", property(end))
+    assert log.state == open_manifest(files).state
+    assert len(examined) <= 10 * count
