@@ -6,6 +6,7 @@ snapshot. States and splits are MessagePack arrays, described in docs/formats/lo
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from typing import Annotated, NamedTuple
@@ -145,7 +146,9 @@ def other_slots(parts: Iterable[Slots]) -> Slots:
 def is_live(live: LiveKeyspaces, keyspace: int, smallest: bytes, largest: bytes) -> bool:
     """Returns whether a keyspace id is in use in any slot from one storage key to another."""
     low, high = int.from_bytes(smallest[:2]), int.from_bytes(largest[:2])
-    return any(first <= high and low <= last for first, last in live.get(keyspace, ()))
+    slots = live.get(keyspace, ())
+    index = bisect_left(slots, (high + 1,))  # the ranges before it begin at or below `high`
+    return index > 0 and low <= slots[index - 1][1]
 
 
 def _is_rising(terms: Sequence[tuple[int, int]]) -> bool:

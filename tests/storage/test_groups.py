@@ -20,7 +20,7 @@ from storage.entry_format import (
     encode_payload,
 )
 from storage.errors import CorruptionError
-from storage.group_state import GroupState
+from storage.group_state import GroupState, is_live, other_slots
 from storage.keys import metadata_key, slot_of
 from storage.options import FsyncPolicy, StorageOptions
 from storage.records import WriteBatch, encode_string, encode_tombstone
@@ -89,18 +89,18 @@ async def test_an_entry_is_visible_when_it_is_applied() -> None:
     st.dictionaries(st.tuples(st.integers(1, 3), st.integers(0, 9)), st.booleans(), max_size=12)
 )
 def test_a_group_whose_count_is_0_is_searched_for_keys(
-    is_live: dict[tuple[int, int], bool],
+    is_present: dict[tuple[int, int], bool],
 ) -> None:
     """Records are given by keyspace id and key. The group has keyspace 2 and two slot ranges."""
     names = sorted([b"%d" % number for number in range(10)], key=slot_of)
     slots = tuple([(slot_of(names[first]), slot_of(names[first + 2])) for first in (1, 6)])
     engine, batch = open_engine(CrashableFileSystem()), WriteBatch()
     engine.groups.create({1: GroupState(slots=slots, counts=KeyCounts(2, 0, 0))})
-    for (keyspace, number), is_key in is_live.items():
+    for (keyspace, number), is_key in is_present.items():
         record = encode_string(1, b"value") if is_key else encode_tombstone(1)
         batch.put(metadata_key(keyspace, names[number]), record)
     engine.store.commit(batch)
-    expected = any(is_live.get((2, number)) for number in (1, 2, 3, 6, 7, 8))
+    expected = any(is_present.get((2, number)) for number in (1, 2, 3, 6, 7, 8))
     assert engine.groups.may_have_keys(engine.groups.logs[1]) == expected
 
 
@@ -466,3 +466,13 @@ async def test_a_flush_on_a_nearly_full_disk_keeps_uncommitted_entries_in_the_lo
     assert len(engine.store.seals) == (not has_next_segment)
     engine = open_engine(files.process_clone())
     assert engine.groups.logs[5].last == 1 and engine.store.get(KEYS[0]) is None
+
+
+@given(st.sets(st.integers(0, 12)), st.integers(0, 12), st.integers(0, 3))
+def test_a_keyspace_is_live_between_two_keys_if_it_has_one_of_their_slots(
+    slots: set[int], low: int, more: int
+) -> None:
+    live = {7: other_slots([other_slots(((slot, slot),) for slot in slots)])}
+    smallest, largest = low.to_bytes(2) + b"a", (low + more).to_bytes(2) + b"z"
+    assert is_live(live, 7, smallest, largest) == any(low <= slot <= low + more for slot in slots)
+    assert not is_live(live, 8, smallest, largest)
