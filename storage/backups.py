@@ -11,7 +11,7 @@ is a copy of a partition's few records: under heavy writes, a flush per partitio
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from itertools import chain, groupby, islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -24,7 +24,6 @@ from storage.iterators import Chunk, merge_chunks
 from storage.keys import DRAFT_MARKER, PREFIX_BYTES, SLOT_COUNT, TERMINATOR, element_prefix
 from storage.memtable import SYSTEM_SHARD, Memtable, shards_of
 from storage.records import HAS_GENERATION, TOMBSTONE, generation_of
-from storage.sstable.run import SortedRun
 from storage.wal.log_state import LogState, log_state
 
 if TYPE_CHECKING:
@@ -35,6 +34,7 @@ if TYPE_CHECKING:
     from storage.manifest.version_set import Pin
     from storage.read_view import Entry
     from storage.snapshots import Snapshots
+    from storage.sstable.run import SortedRun
     from storage.store import Store
     from storage.table_set import TableSet
 
@@ -187,7 +187,7 @@ class BackupSource:
             if start_id or not offset:
                 position = LogPosition(start.first_number, offset, offset, start_id)
             system_records = self._tables.system_records() | recent.shards[SYSTEM_SHARD]
-            runs, slots = self._runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
+            runs, slots = self._tables.runs(_all_tables(pin)), ((0, SLOT_COUNT - 1),)
             yield PinnedTables(runs, recent, slots, None, system_records, offset, position)
         finally:
             await self._installer.unpin(pin)
@@ -219,18 +219,13 @@ class BackupSource:
                 state, recent, inputs = copy.state, copy.recent, _all_tables(copy.pin)
             else:
                 raise GroupChangedError(log.group)
-            yield PinnedTables(self._runs(inputs), recent, state.slots, state.counts.keyspace, {})
+            runs = self._tables.runs(inputs)
+            yield PinnedTables(runs, recent, state.slots, state.counts.keyspace, {})
 
     def _has_many_recent(self, log: GroupLog) -> bool:
         shards = shards_of(log.slots)
         layers = [layer for one in self._store.memtables() for layer in one.layers(shards)]
         return sum(map(len, layers)) > _COPIED_RECORDS_MAX
-
-    def _runs(self, inputs: Collection[InputTable]) -> tuple[SortedRun, ...]:
-        """Each table of level 0 is a run of its own, and so is each deeper level."""
-        runs = groupby(inputs, lambda one: (one.level, 0 if one.level else one.table.number))
-        table = self._tables.table
-        return tuple([SortedRun([table(one.table.number) for one in run]) for _, run in runs])
 
 
 def _all_tables(pin: Pin) -> tuple[InputTable, ...]:

@@ -181,9 +181,9 @@ class Snapshots:
         async with self.checkpoint(log, index) as checkpoint:
             keyspace, keys, expiring = checkpoint.state.counts
             prefix = keyspace.to_bytes(4, "big")
-            tables = [self._tables.table(part.table.number) for part in checkpoint.inputs]
+            runs = self._tables.runs(checkpoint.inputs)
             for part in key_ranges(checkpoint.state.slots):
-                sources = [table.chunks(part.start, part.end, keep=False) for table in tables]
+                sources = [run.chunks(part.start, part.end, keep=False) for run in runs]
                 for chunk in merge_chunks(sources):
                     for key, record in zip(*chunk, strict=True):
                         is_live = not record[0] & TOMBSTONE and key[2:PREFIX_BYTES] == prefix

@@ -16,6 +16,7 @@ and remove its unfinished table later. So the manifest reserves numbers before t
 from __future__ import annotations
 
 import contextlib
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from attrs import evolve
@@ -36,6 +37,7 @@ from storage.wal.log_state import LogState, log_edit
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from storage.compaction.job import InputTable
     from storage.files import FileSystem
     from storage.manifest.log import ManifestState
     from storage.read_view import Source
@@ -154,6 +156,11 @@ class TableSet:
         runs = [run for run in self.version.levels[level + 1 :] if run]
         sources = [SortedRun([self._tables[table.number] for table in run]) for run in runs]
         return ReadView(sources)
+
+    def runs(self, inputs: Iterable[InputTable]) -> tuple[SortedRun, ...]:
+        """Each table of level 0 is a run of its own, and so is each deeper level."""
+        runs = groupby(inputs, lambda one: (one.level, 0 if one.level else one.table.number))
+        return tuple([SortedRun([self.table(one.table.number) for one in run]) for _, run in runs])
 
     def has_reserved(self, count: int) -> bool:
         """Returns whether this many file numbers are reserved."""

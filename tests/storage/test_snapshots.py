@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 from random import Random
@@ -25,6 +25,7 @@ from storage.options import FsyncPolicy, StorageOptions
 from storage.records import encode_string, encode_tombstone, is_tombstone
 from storage.snapshots import PartitionSnapshot
 from storage.sstable.metadata import TableMetadata
+from storage.sstable.reader import Chunk, Table
 from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.harness.failing_files import FailWhile, crash_at, fail_at
 
@@ -784,7 +785,7 @@ async def test_a_group_that_is_dropped_during_an_installation_does_not_return_wi
             assert list(found.groups.logs) == [2]
 
 
-async def test_the_size_of_a_partition_does_not_examine_every_table_for_every_range(
+async def test_sizes_and_key_counts_do_not_examine_every_table_for_every_range(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slots = tuple((slot, slot) for slot in range(0, 60, 2))
@@ -808,3 +809,12 @@ async def test_the_size_of_a_partition_does_not_examine_every_table_for_every_ra
         monkeypatch.setattr(TableMetadata, "overlaps", counted)
         assert target.snapshots.size_bytes(slots) > 0
         assert next(calls) <= len(slots)
+        scans, chunks = count(), Table.chunks
+
+        def scanned(table: Table, start: bytes, end: bytes, *, keep: bool) -> Iterator[Chunk]:
+            next(scans)
+            return chunks(table, start, end, keep=keep)
+
+        monkeypatch.setattr(Table, "chunks", scanned)
+        error = await target.snapshots.count_error(target.groups.logs[2])
+        assert error.keys == next(scans) == len(slots)
