@@ -144,8 +144,9 @@ class TableSet:
         """Returns the file numbers of current tables with unreadable parts."""
         if not self.damage.tables:
             return frozenset()
-        numbers = self.version.numbers()
-        return frozenset(n for n in numbers if table_name(n) in self.damage.tables)
+        # The copy is atomic: `open_tables` may add a name in another thread.
+        names = filter(None, map(parse_name, list(self.damage.tables)))
+        return self.version.numbers() & {n for kind, n in names if kind is FileKind.TABLE}
 
     def table(self, number: int) -> Table | UnreadableTable:
         """Returns a table of the current layout."""

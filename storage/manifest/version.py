@@ -28,7 +28,7 @@ class Version:
             least one level; the last of several levels is never empty.
     """
 
-    __slots__ = ("_ends", "_smallests", "levels")
+    __slots__ = ("_ends", "_numbers", "_smallests", "levels")
 
     def __init__(self, levels: Levels = ((),)) -> None:
         while len(levels) > 1 and not levels[-1]:
@@ -36,6 +36,7 @@ class Version:
         self.levels: Levels = levels or ((),)
         self._smallests = [[table.smallest for table in level] for level in self.levels]
         self._ends = [[table.end for table in level] for level in self.levels]
+        self._numbers = frozenset([table.number for table in self.tables()])
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Version) and other.levels == self.levels
@@ -53,7 +54,7 @@ class Version:
             yield from level
 
     def numbers(self) -> frozenset[int]:
-        return frozenset(table.number for table in self.tables())
+        return self._numbers
 
     def level(self, level: int) -> tuple[TableMetadata, ...]:
         """Returns the tables of a level, which may be beyond the deepest one."""
