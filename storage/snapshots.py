@@ -8,6 +8,7 @@ start removes them.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from contextlib import asynccontextmanager, suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
@@ -336,9 +337,7 @@ class Snapshots:
         store, tables = self._store, snapshot.tables
         keys = key_ranges(snapshot.state.slots)
         if any(one.end > other.smallest for one, other in pairwise(tables)) or not all(
-            table.size
-            and any(part.start <= table.smallest < table.end <= part.end for part in keys)
-            for table in tables
+            table.size and _is_inside(table, keys) for table in tables
         ):
             raise CorruptionError("", None, "the tables of a snapshot do not fit its slots")
         size = sum(table.size for table in tables)
@@ -664,6 +663,12 @@ def _inputs(version: Version, slots: Slots) -> tuple[InputTable, ...]:
         for table in tables
         if ranges.overlaps(table.smallest, table.end)
     )
+
+
+def _is_inside(table: TableMetadata, keys: Sequence[KeyRange]) -> bool:
+    """Returns whether one of these sorted and disjoint ranges contains the whole table."""
+    index = bisect_right(keys, table.smallest, key=lambda part: part.start)
+    return index > 0 and table.smallest < table.end <= keys[index - 1].end
 
 
 def _read_lost_slots(files: FileSystem, table: TableMetadata) -> Slots:

@@ -196,13 +196,14 @@ def clear(
                 jobs.append(planner.make_job([InputTable(level, table)], level, pointer=None))
     starts = [b"", *[part.end for part in keys]]
     ends = [*[part.start for part in keys], SYSTEM_PREFIX]
-    others = [KeyRange(*part) for part in zip(starts, ends, strict=True) if part[0] < part[1]]
+    gaps = zip(starts, ends, strict=True)
+    others = tuple([KeyRange(start, end) for start, end in gaps if start < end])
     return [
         evolve(
             job,
             is_move=False,
             live_keyspaces=live_keyspaces,
-            keys=tuple(others),
+            keys=others,
             outputs_max=job.outputs_max + len(others),
         )
         for job in jobs

@@ -818,3 +818,13 @@ async def test_sizes_and_key_counts_do_not_examine_every_table_for_every_range(
         monkeypatch.setattr(Table, "chunks", scanned)
         error = await target.snapshots.count_error(target.groups.logs[2])
         assert error.keys == next(scans) == len(slots)
+
+
+@pytest.mark.parametrize(("first", "last"), [(2, 2), (2, 3), (3, 4), (3, 5), (4, 4), (6, 7)])
+async def test_a_received_table_must_be_within_one_slot_range(
+    first: int, last: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    table = TableMetadata(1, 100, first.to_bytes(2), last.to_bytes(2))
+    async with running(CrashableFileSystem()) as target:
+        with pytest.raises(CorruptionError, match="do not fit its slots"):
+            await target.snapshots.receive(PartitionSnapshot(GroupState(slots=SLOTS[2]), (table,)))
