@@ -265,6 +265,8 @@ class Database:
         elif key in self.changed or (self.may_write(key) and not state.is_paused):
             state.counters.expired_fields += count - len(value)
             state.long_bytes += 2 * key_bytes * len(fields)
+            if len(key) > SHORT_KEY_BYTES_MAX and key not in self.changed:
+                state.long_bytes += len(key)  # in the record of the hash itself
             self.follow_expiries(key, entry)
             state.note_change(self, key)
             for observer in state.observers or ():

@@ -191,6 +191,21 @@ async def test_long_keys_expire_although_one_batch_cannot_hold_their_tombstones(
         assert await client.ask("DBSIZE") == b":0\r\n"
 
 
+async def test_fields_of_small_hashes_expire_although_one_batch_cannot_hold_their_keys(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    monkeypatch.setattr(expiry, "TICK_BATCH_BYTES_MAX", 100_000)
+    limit = {"wal_record_bytes_max": 1 << 20}
+    async with serving(storage=limit, key_size_max_bytes=1 << 20) as server:
+        client = LiveClient(server.io.connect())
+        for number in range(60):
+            key = f"{number}{'k' * 30_000}"
+            await client.ask(f"HSET {key} stays v")
+            await client.ask(f"HSETEX {key} PXAT {START_MS + 60_000} FIELDS 1 goes v")
+        await trio.sleep(62)
+        assert server.node.keyspace.databases[0].expiring == 0
+
+
 def test_a_cycle_is_bounded_in_time() -> None:
     server = SimulatedServer().open()
     fill(server, 2000, 100)

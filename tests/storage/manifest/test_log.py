@@ -93,7 +93,6 @@ def test_long_keys_of_many_tables_are_not_in_one_record(monkeypatch):
 
 
 def test_a_long_snapshot_takes_few_records(monkeypatch):
-    """Replay copies the keys of all tables for each record."""
     monkeypatch.setattr(manifest_log, "_KEY_BYTES_MAX", 3000)
     files, log = filled(0)
     keys = [bytes([number]) * 20 for number in range(1, 101)]
