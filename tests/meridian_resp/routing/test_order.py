@@ -8,8 +8,9 @@ from attrs import evolve
 from trio.abc import Clock
 
 from cluster.slots import slot_of
+from meridian_resp.routing import forward_execution
 from tests.harness.fake_cluster import node_id
-from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
@@ -196,3 +197,93 @@ async def test_commands_about_the_keys_of_a_node_see_the_writes_before_them(
 ) -> None:
     """A node also forwards the parts of MSET that it executes itself."""
     assert await servers.ask(1, f"MSET {A} 1 {B} 1", question) == answer
+
+
+async def test_none_of_the_reads_before_a_lost_write_is_sent_again(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    servers.held.add((1, 4))
+    client.send(f"GET {A}", f"GET {A}", f"SET {A} new")
+    await client.take()
+    servers.kill(1)
+    codes = [reply.split()[0] for reply in await client.replies(3)]
+    assert codes == ["CLUSTERDOWN", "CLUSTERDOWN", "UNKNOWN"]
+
+
+async def test_requests_that_end_out_of_order_do_not_block_the_next_command(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(4)
+    servers.held |= {(1, 2), (1, 3)}
+    client.send(*[f"CONSISTENCY {level} GET {A}" for level in ("QUORUM", "ONE", "ALL")])
+    for follower in (2, 3):
+        await trio.sleep(0.05)
+        servers.held.remove((1, follower))
+        servers.wakeup.ring()
+    client.send("PUBLISH news text")
+    assert await client.replies(4) == [None, None, None, 0]
+
+
+async def test_paused_writes_keep_their_order_when_their_partition_is_split(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """The leader serves the slot again in the same term, so it restarts the first write."""
+    await servers.ask(1, "CLIENT PAUSE 2000 WRITE")
+    client, maps = servers.connect(4), Maps.starting_with(servers.map)
+    client.send(f"APPEND {A} a", f"APPEND {A} b")
+    await trio.sleep(0.1)
+    maps.split(1)
+    servers.set_map(maps.newest)
+    assert await client.replies(2) == [1, 2]
+
+
+async def test_the_queued_requests_of_an_ended_connection_are_dropped(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, "CLIENT PAUSE 2000 WRITE")
+    servers.connect(4).send(f"SET {A} 1", f"SET {A} 2")
+    await trio.sleep(0.1)
+    servers.disconnect(1, 4)
+    await trio.sleep(3)
+    assert await servers.ask(1, f"GET {A}") is None
+
+
+@pytest.mark.parametrize("change", ["split", "term"])
+async def test_a_write_on_an_outdated_route_is_refused_and_sent_again(
+    autojump_clock: Clock, change: str
+) -> None:
+    async with joined(4, cluster_forward_timeout_ms=20_000) as servers:
+        client, maps = servers.connect(4), Maps.starting_with(servers.map)
+        for server in servers.running.values():
+            state = server.serving.replicas.core.state
+            state.options = evolve(state.options, hand_back_after_s=0.1)
+        servers.held.add((4, 1))
+        client.send(f"INCR {key_in(range(5000, 5461))}")
+        await client.take()
+        if change == "split":
+            maps.split(1)
+            servers.set_map(maps.newest)
+            await trio.sleep(0.5)
+        for voters in [(2, 1, 3), (1, 2, 3)] if change == "term" else []:
+            maps.move(1, map(node_id, voters))
+            servers.set_map(maps.newest)
+            await trio.sleep(3)
+        servers.heal()
+        assert await client.replies(1) == [1]
+
+
+async def test_the_unread_requests_of_an_ended_connection_are_dropped(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reply to GET waits for its quorum, and leaves no room to run the write."""
+    await servers.ask(1, f"SET {A} {'x' * 2000}")
+    monkeypatch.setattr(forward_execution, "PEER_BYTES_MAX", 1000)
+    servers.held |= {(1, 2), (1, 3)}
+    servers.connect(4).send(f"GET {A}", f"DEL {A}")
+    await trio.sleep(0.1)
+    servers.disconnect(1, 4)
+    await trio.sleep(0.1)
+    servers.heal()
+    await trio.sleep(0.1)
+    assert await servers.ask(1, f"EXISTS {A}") == 1
