@@ -329,9 +329,11 @@ class Gathering:
         """Waits until this many replicas have all writes of a client; returns how many do.
 
         The leader counts as a replica. The result is 0 if a write may have been lost. This is the
-        case if the leader changed before a majority was known to have the write.
+        case if the leader changed before a majority was known to have the write or, with
+        `is_fsynced`, to have fsynced it.
         """
         copies, written = 0, session.written
+        unfsynced = session.unfsynced if is_fsynced else {}
         requests: list[tuple[Request, int]] = []
         try:
             with timeout:
@@ -339,7 +341,7 @@ class Gathering:
                     requests = []
                     for number in session.written or list(self._partitions)[:1]:
                         if number not in self._partitions:
-                            session.written.clear()
+                            _forget_writes(session)
                             return 0
                         slot = self._partitions[number].slots.ranges[0][0]
                         one = self._forwarding.forward(
@@ -350,9 +352,11 @@ class Gathering:
                     if {await self._forwarding.wait_reply(one) for one, _ in requests} != {OK}:
                         await trio.sleep(_RETRY_S)
                     elif any(
-                        written.get(n) not in (None, 0, one.message.term) for one, n in requests
+                        terms.get(n) not in (None, 0, one.message.term)
+                        for terms in (written, unfsynced)
+                        for one, n in requests
                     ):
-                        session.written.clear()
+                        _forget_writes(session)
                         return 0
                     else:
                         copies += 1
@@ -362,7 +366,14 @@ class Gathering:
         for number, term in written.items():
             if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
                 written[number] = _NO_TERM if term == _NO_TERM else 0
+                unfsynced.pop(number, None)
         return copies
+
+
+def _forget_writes(session: Session) -> None:
+    """Reports a possible loss only once, so that the client's later writes can be confirmed."""
+    session.written.clear()
+    session.unfsynced.clear()
 
 
 async def _contents(ask: Ask, partitions: list[MapPartition], command: list[bytes]) -> list[bytes]:

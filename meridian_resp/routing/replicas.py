@@ -152,9 +152,11 @@ class _HeldReplies:
 
 
 def note_write(session: Session, group: int, term: int, level: str) -> None:
-    """Records a write for WAIT, with its term if a change of leader could lose it (level ONE)."""
+    """Records a write for WAIT and WAITAOF, with its term if a later leader could lack it."""
     if not session.written.get(group):
         session.written[group] = term if level in ONE else 0
+    if group not in session.unfsynced and term and level != "LINEARIZABLE":
+        session.unfsynced[group] = term
 
 
 class Replicas:

@@ -327,6 +327,9 @@ class RoutedCommands:
                 reply: Reply = stop.value
                 hold_reply()
                 return reply
+            except CommandError:
+                hold_reply()  # the error may depend on the data, too
+                raise
             finally:
                 steps.close()
 

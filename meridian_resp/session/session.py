@@ -215,6 +215,7 @@ class Session:
         "shard_channels",
         "soft_limit_since_s",
         "tracking",
+        "unfsynced",
         "unparsed",
         "user",
         "watch_dirty",
@@ -373,6 +374,8 @@ class Session:
         #: first write that was answered before a majority had acknowledged it, or 0 if there is
         #: none.
         self.written: dict[int, int] = {}
+        #: For WAITAOF, by partition: the term of the first write that a power failure could lose.
+        self.unfsynced: dict[int, int] = {}
 
     def put(self, reply: Reply) -> None:
         """Adds the reply of a long command."""
