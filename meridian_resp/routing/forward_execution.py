@@ -139,8 +139,8 @@ class ProxySession(InternalSession):
 
     def report_write(self, partition: Partition, level: str) -> None:
         """Tells the sender that a script writes to a partition, so that WAIT covers it."""
-        written = [partition.number, partition.term if level in ONE else 0]
-        self.peer.replies.append(ForwardedReply(self.request.number, b"", Status.RUNNING, written))
+        number, written = self.request.number, [partition.number, partition.term]
+        self.peer.replies.append(ForwardedReply(number, level.encode(), Status.RUNNING, written))
 
 
 class _Lane:

@@ -379,7 +379,8 @@ class Forwarding:
                 continue
             if answer.status is _RUNNING:
                 if answer.versions is not None and len(answer.versions) == 2:
-                    note_write(request.session, answer.versions[0], answer.versions[1], "ONE")
+                    level = answer.reply.decode("latin-1") or "ONE"
+                    note_write(request.session, answer.versions[0], answer.versions[1], level)
                 elif request.blocking is None:
                     request.since = self._monotonic()
                 else:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from cluster.metadata.values import ERA
+from cluster.metadata.values import ERA, voters_wanted
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.commands.keyspace import check_flush_arguments, scan_cursor, scan_options
 from meridian_resp.errors import MALFORMED_REPLY, CommandError, wrong_arguments
@@ -305,7 +305,10 @@ class Gathering:
     # --- WAIT ---
 
     def note_failovers(self, sessions: Callable[[], Iterable[Session]]) -> None:
-        """Keeps WAIT from confirming writes that a failover may have lost; called for each map."""
+        """Keeps WAIT from confirming writes that a failover may have lost; called for each map.
+
+        WAIT must also ask a new partition, which may have got the writes to its parent.
+        """
         current = self._replicas.map
         if current is None:
             return
@@ -319,8 +322,12 @@ class Gathering:
         for partition in current.orphans():
             eras[partition.number] += 1
         changed = {n for n, era in eras.items() if era > self._eras.get(n, era)}
+        added = [current.partitions[number] for number in sorted(eras.keys() - self._eras.keys())]
         self._eras = eras
-        for session in sessions() if changed else ():
+        for session in sessions() if changed or added else ():
+            for partition in added if session.written else ():
+                if partition.parent in session.written:
+                    session.written.setdefault(partition.number, 0)
             session.written.update(dict.fromkeys(changed & session.written.keys(), _NO_TERM))
 
     async def wait_copies(
@@ -364,10 +371,19 @@ class Gathering:
             for one, _ in requests:
                 self._forwarding.abandon(one)
         for number, term in written.items():
-            if number in self._partitions and 2 * copies > len(self._partitions[number].voters):
+            if self._is_majority(copies, number):
                 written[number] = _NO_TERM if term == _NO_TERM else 0
                 unfsynced.pop(number, None)
         return copies
+
+    def _is_majority(self, copies: int, number: int) -> bool:
+        """The voters in the map lag behind a split or a move, so the wanted ones count too."""
+        current = self._replicas.map
+        partition = self._partitions.get(number)
+        if current is None or partition is None:
+            return False
+        wanted = voters_wanted(partition.placements, current.home_datacenter)
+        return 2 * copies > max(len(partition.voters), len(wanted))
 
 
 def _forget_writes(session: Session) -> None:

@@ -57,8 +57,8 @@ class Status(enum.IntEnum):
     """The request is still running, or is queued. The sender restarts its timeout.
 
     For a blocked request, `reply` may have its new last arguments, separated by spaces.
-    If a script writes to undeclared keys, `versions` has their partition, and its term at the
-    level ONE or else 0. Older nodes ignore that.
+    If a script writes to undeclared keys, `versions` has their partition and its term, and `reply`
+    has the level. Older nodes send no level, and send the term 0 above ONE.
     """
 
 

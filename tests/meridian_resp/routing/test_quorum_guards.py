@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 import trio
 from msgspec.structs import replace
@@ -9,6 +11,7 @@ from trio.abc import Clock
 
 from cluster.metadata.values import ERA
 from meridian_resp.config.choices import AppendFsync
+from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
@@ -160,3 +163,55 @@ async def test_a_write_after_the_split_of_an_only_copy_enters_the_right_log(
         assert await servers.ask(1, f"SET {key} 1") == "OK"
         assert not servers[1].serving.replicas.core.groups[1].log.counts.keys
         assert await servers.ask(2, f"GET {key}") == "1"
+
+
+async def test_waitaof_does_not_confirm_a_lost_write_to_an_undeclared_key(
+    autojump_clock: Clock,
+) -> None:
+    """Server 1 leads both partitions. Only servers 4 and 5 fsync, and they have only the first."""
+    async with joined(5, appendfsync=AppendFsync.NO) as servers:
+        maps = Maps.starting_with(servers.map)
+        maps.move(1, map(node_id, (1, 4, 5)))
+        maps.move(2, map(node_id, (1, 2, 3)))
+        await follow(servers, maps)
+        await servers.settle()
+        servers[1].files.on_call = FailWhile(errno.EIO, lambda operation, _: operation == "sync")
+        client, script = servers.connect(4), f"EVAL return(redis.call('incr','{B}')) 0"
+        commands = ["MULTI", f"INCR {A}", f"CONSISTENCY QUORUM {script}", "EXEC"]
+        assert await client.ask("CONSISTENCY LINEARIZABLE", *commands) == [1, 1]
+        for number in (1, 2, 3):
+            servers.kill(number, loses_power=True)
+        for number in (1, 2, 3):
+            await servers.start(number)
+        await servers.settle()
+        assert await client.pipeline(f"GET {B}", "WAITAOF 1 2 500") == [None, [0, 0]]
+
+
+async def test_one_copy_is_no_majority_of_a_partition_that_has_not_reported_its_voters(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4) as servers:
+        maps, key = Maps.starting_with(servers.map), key_in(range(5000, 5461))
+        maps.split(1)
+        servers.set_map(maps.newest)
+        await trio.sleep(2)
+        client = servers.connect(4)
+        servers.held |= {(1, 2), (1, 3)}
+        assert await client.ask(f"CONSISTENCY ONE SET {key} lost", "WAITAOF 1 0 100") == [1, 0]
+        servers.kill(1)
+        await follow(servers, maps)
+        assert await client.pipeline(f"GET {key}", "WAITAOF 1 1 500") == [None, [0, 0]]
+
+
+async def test_wait_follows_a_write_into_a_partition_that_was_split_off(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """Server 3 never gets the write. The old partition replaces that server, the new one not."""
+    maps, client = Maps.starting_with(servers.map), servers.connect(4)
+    servers.kill(3)
+    assert await client.ask(f"SET {key_in(range(5000, 5461))} 1") == "OK"
+    maps.split(1)
+    await follow(servers, maps)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    assert await client.ask("WAIT 2 500") == 1
