@@ -271,6 +271,7 @@ async def test_a_write_on_an_outdated_route_is_refused_and_sent_again(
             await trio.sleep(3)
         servers.heal()
         assert await client.replies(1) == [1]
+        assert servers[4].serving.forwarding.statistics().retried == 1
 
 
 async def test_the_unread_requests_of_an_ended_connection_are_dropped(

@@ -74,10 +74,11 @@ async def test_a_wait_without_a_majority_does_not_hide_the_loss_of_a_write(
     assert await client.pipeline(f"GET {A}", "WAIT 1 100") == [None, 0]
 
 
+@pytest.mark.parametrize("leader", [1, 2])
 async def test_wait_needs_the_replicas_of_every_partition(
-    servers: JoinedServers, autojump_clock: Clock
+    servers: JoinedServers, autojump_clock: Clock, leader: int
 ) -> None:
-    servers.held.add((1, 3))
+    servers.held.add((leader, 3))
     assert await servers.ask(4, f"MSET {A} 1 {B} 1", "WAIT 2 1500") == 1
 
 
@@ -152,10 +153,10 @@ async def test_a_script_waits_for_each_partition_that_it_has_read(
     assert (await servers.ask(1, request("EVAL", script, 0))).startswith("NOQUORUM")
 
 
-async def test_a_write_after_the_split_of_an_only_copy_enters_the_right_log(
+async def test_both_parts_are_served_after_the_split_of_an_only_copy(
     autojump_clock: Clock,
 ) -> None:
-    """Without followers, the split is committed before the leader is seen to stop serving."""
+    """KEYS needs the old partition to be opened again, with its remaining slots."""
     async with joined(3, replicas=1) as servers:
         maps, key = Maps.starting_with(servers.map), key_in(range(5000, 5461))
         maps.split(1)
@@ -163,6 +164,7 @@ async def test_a_write_after_the_split_of_an_only_copy_enters_the_right_log(
         assert await servers.ask(1, f"SET {key} 1") == "OK"
         assert not servers[1].serving.replicas.core.groups[1].log.counts.keys
         assert await servers.ask(2, f"GET {key}") == "1"
+        assert await servers.ask(2, "KEYS *") == [key]
 
 
 async def test_waitaof_does_not_confirm_a_lost_write_to_an_undeclared_key(
