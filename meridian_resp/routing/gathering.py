@@ -95,6 +95,8 @@ class Gathering:
         self._random = random
         #: By partition, its number of failovers. One that is running counts too.
         self._eras: dict[int, int] = {}
+        #: The partitions that had reported their voters in the previous map.
+        self._reported: set[int] = set()
 
     @property
     def _partitions(self) -> Mapping[int, MapPartition]:
@@ -307,7 +309,8 @@ class Gathering:
     def note_failovers(self, sessions: Callable[[], Iterable[Session]]) -> None:
         """Keeps WAIT from confirming writes that a failover may have lost; called for each map.
 
-        WAIT must also ask a new partition, which may have got the writes to its parent.
+        WAIT must also ask a new partition, which may have got the writes to its parent. The parent
+        can take such writes until the new partition has reported its voters.
         """
         current = self._replicas.map
         if current is None:
@@ -322,8 +325,9 @@ class Gathering:
         for partition in current.orphans():
             eras[partition.number] += 1
         changed = {n for n, era in eras.items() if era > self._eras.get(n, era)}
-        added = [current.partitions[number] for number in sorted(eras.keys() - self._eras.keys())]
+        added = [current.partitions[number] for number in sorted(eras.keys() - self._reported)]
         self._eras = eras
+        self._reported = {number for number, one in current.partitions.items() if one.voters}
         for session in sessions() if changed or added else ():
             for partition in added if session.written else ():
                 if partition.parent in session.written:

@@ -217,3 +217,18 @@ async def test_wait_follows_a_write_into_a_partition_that_was_split_off(
     maps.move(1, map(node_id, (1, 2, 4)))
     await follow(servers, maps)
     assert await client.ask("WAIT 2 500") == 1
+
+
+async def test_wait_follows_a_write_between_the_map_of_a_split_and_its_log_entry(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps, client = Maps.starting_with(servers.map), servers.connect(1)
+    servers.kill(3)
+    assert await client.ask("PING") == "PONG"
+    maps.split(1)
+    servers.set_map(maps.newest)
+    assert await client.ask(f"SET {key_in(range(5000, 5461))} 1") == "OK"
+    await follow(servers, maps)
+    maps.move(1, map(node_id, (1, 2, 4)))
+    await follow(servers, maps)
+    assert await client.ask("WAIT 2 500") == 1
