@@ -83,6 +83,13 @@ def count_replicas(state: NodeState, group: Group, tick: int, *, is_fsynced: boo
     return own + sum([link.acked >= tick for link in group.in_sync])
 
 
+def has_copies(state: NodeState, group: Group, tick: int, count: int) -> bool:
+    """Whether `count` copies have the tick, or -`count` have fsynced it. Learners count too."""
+    ticks = [link.acked_fsynced if count < 0 else link.acked for link in group.learners_in_sync]
+    voters = count_replicas(state, group, tick, is_fsynced=count < 0)
+    return voters + sum([one >= tick for one in ticks]) >= abs(count)
+
+
 def has_quorum(state: NodeState, group: Group, tick: int, need: int) -> bool:
     """Whether enough voters have the tick."""
     if group.is_joint:

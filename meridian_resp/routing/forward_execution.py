@@ -17,12 +17,13 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
-from cluster.replication.quorum_waits import Failed, Failure, need_of_copies
+from cluster.replication.quorum_waits import Failed, Failure, has_copies, need_of_copies
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
 from meridian_resp.config.users import RuleError
@@ -84,6 +85,8 @@ MALFORMED: Final = "ERR The forwarded request is malformed"
 TRANSFER_ENDED: Final = (
     "TRYAGAIN No key was deleted, because the partition has changed. The target may have copies"
 )
+#: Makes WAIT ask again. No client gets this text.
+_TOO_FEW_COPIES: Final = "TRYAGAIN The voters of the partition have changed"
 _ANSWERED: Final = Status.ANSWERED
 _COMMAND: Final = Kind.COMMAND
 _SCRIPTS: Final = Kind.SCRIPTS
@@ -173,6 +176,21 @@ class _Answer:
         is_lost = failed.reason is Failure.LEADERSHIP_LOST
         status = Status.LEADERSHIP_LOST if is_lost else Status.ANSWERED
         self._peer.replies.append(ForwardedReply(self._reply.number, error(text), status))
+
+
+class _Confirmation(_Answer):
+    """The reply to `Kind.CONFIRM`. A quorum shrinks with the voters, but its count must not."""
+
+    __slots__ = ("_is_met",)
+
+    def __init__(self, peer: Peer, number: int, is_met: Callable[[], bool]) -> None:
+        super().__init__(peer, ForwardedReply(number, OK))
+        self._is_met = is_met
+
+    def release(self) -> None:
+        super().release()
+        if not self._is_met():
+            self._peer.replies[-1] = ForwardedReply(self._reply.number, error(_TOO_FEW_COPIES))
 
 
 _LaneKey = tuple["Peer", int, int]
@@ -417,8 +435,10 @@ class ForwardExecution:
                 proxy, OK, self._context.keyspace.look_up_versions(partition.database, commands[0])
             )
         elif kind is Kind.CONFIRM and (need := need_of_copies(partition.group, request.count)):
-            proxy.needs.append((partition.group, need))
-            self._answer(proxy, OK)
+            core, group, peer = self._replicas.core, partition.group, proxy.peer
+            is_met = partial(has_copies, core.state, group, core.state.tick, request.count)
+            held = _Confirmation(peer, request.number, is_met)
+            core.wait(held, [(group, need)], peer.replication)
         else:
             raise CommandError(MALFORMED)
 

@@ -232,3 +232,16 @@ async def test_wait_follows_a_write_between_the_map_of_a_split_and_its_log_entry
     maps.move(1, map(node_id, (1, 2, 4)))
     await follow(servers, maps)
     assert await client.ask("WAIT 2 500") == 1
+
+
+@pytest.mark.parametrize(("command", "reply"), [("WAIT 2 9000", 1), ("WAITAOF 1 2 9000", [1, 1])])
+async def test_wait_does_not_count_a_voter_that_is_removed_meanwhile(
+    servers: JoinedServers, autojump_clock: Clock, command: str, reply: object
+) -> None:
+    maps, client = Maps.starting_with(servers.map), servers.connect(4)
+    servers.kill(3)
+    client.send(f"SET {A} 1", command)
+    await trio.sleep(0.1)
+    maps.move(1, map(node_id, (1, 2)))
+    await follow(servers, maps)
+    assert await client.replies(2) == ["OK", reply]
