@@ -93,6 +93,7 @@ class Gathering:
         self._routing = routing
         self._forwarding = forwarding
         self._random = random
+        self._cluster = ""
         #: By partition, its number of failovers. One that is running counts too.
         self._eras: dict[int, int] = {}
         #: The partitions that had reported their voters in the previous map.
@@ -315,6 +316,10 @@ class Gathering:
         current = self._replicas.map
         if current is None:
             return
+        if current.cluster != self._cluster:  # its partitions have the same numbers
+            self._cluster = current.cluster
+            for session in sessions():
+                session.written.update(dict.fromkeys(session.written, _NO_TERM))
         eras: dict[int, int] = {}
         for number, partition in current.partitions.items():
             # Until a new partition has reported its voters, it is in the era of its parent.

@@ -11,8 +11,9 @@ from trio.abc import Clock
 
 from cluster.metadata.values import ERA
 from meridian_resp.config.choices import AppendFsync
+from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
-from tests.harness.fake_cluster import node_id
+from tests.harness.fake_cluster import CLUSTER, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import follow
@@ -245,3 +246,23 @@ async def test_wait_does_not_count_a_voter_that_is_removed_meanwhile(
     maps.move(1, map(node_id, (1, 2)))
     await follow(servers, maps)
     assert await client.replies(2) == ["OK", reply]
+
+
+@pytest.mark.parametrize(
+    ("cluster", "count"), [(CLUSTER, 2), (CLUSTER[:-1] + "2", 0)], ids=["same", "another"]
+)
+async def test_wait_confirms_a_write_only_in_its_cluster(
+    servers: JoinedServers, autojump_clock: Clock, cluster: str, count: int
+) -> None:
+    """Server 4 loses its map, as after CLUSTER RESET, and keeps its clients."""
+    client, old = servers.connect(4), servers.map
+    assert await client.ask(f"SET {A} 1") == "OK"
+    servers[4].cluster.set_map(None)
+    for number in () if cluster == CLUSTER else (1, 2, 3):
+        servers.kill(number)
+        servers.restore(number, (CrashableFileSystem(), {}, 0))
+        await servers.start(number, is_confirmed=False)
+    servers.set_map(replace(old, cluster=cluster))
+    await servers.settle()
+    assert await client.pipeline(f"GET {A}", "WAIT 2 500") == ["1" if count else None, count]
+    assert await client.ask(f"SET {A} 2", "WAIT 2 500") == 2
