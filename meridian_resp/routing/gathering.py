@@ -96,6 +96,8 @@ class Gathering:
         self._cluster = ""
         #: By partition, its number of failovers. One that is running counts too.
         self._eras: dict[int, int] = {}
+        #: The partitions whose failover was running in the previous map.
+        self._orphans: set[int] = set()
         #: The partitions that had reported their voters in the previous map.
         self._reported: set[int] = set()
 
@@ -327,9 +329,13 @@ class Gathering:
             eras[number] = (
                 partition.configuration // ERA if parent is None else eras.get(parent, 0)
             )
-        for partition in current.orphans():
-            eras[partition.number] += 1
+        orphans = {partition.number for partition in current.orphans()}
+        for number in orphans:
+            eras[number] += 1
         changed = {n for n, era in eras.items() if era > self._eras.get(n, era)}
+        # A removed leader can take writes until its connection is dropped.
+        changed |= self._orphans - orphans
+        self._orphans = orphans
         added = [current.partitions[number] for number in sorted(eras.keys() - self._reported)]
         self._eras = eras
         self._reported = {number for number, one in current.partitions.items() if one.voters}

@@ -147,6 +147,16 @@ def test_remote_copies_cannot_outvote_the_voters_in_a_comparison() -> None:
     assert (comparison.equal, comparison.wrong) == (tuple("AB"), tuple("EFG"))
 
 
+async def finish_failover(servers: JoinedServers, maps: DatacenterMaps) -> None:
+    for _ in range(30):
+        servers.set_map(maps.newest)
+        await trio.sleep(0.2)
+        maps.do_duties(reports_of(servers))
+        for server in servers.running.values():
+            for asked in server.cluster.asked:
+                assert not isinstance(asked, ReportVoters) or maps.apply(asked)
+
+
 async def test_wait_does_not_confirm_a_write_from_before_a_failover(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
@@ -156,15 +166,25 @@ async def test_wait_does_not_confirm_a_write_from_before_a_failover(
         servers.kill(number)
     maps = DatacenterMaps(servers.map)
     assert maps.apply(AcceptLoss(tuple(map(node_id, (1, 2, 3))), maps.newest.epoch))
-    for _ in range(30):
-        servers.set_map(maps.newest)
-        await trio.sleep(0.2)
-        maps.do_duties(reports_of(servers))
-        for server in servers.running.values():
-            for asked in server.cluster.asked:
-                assert not isinstance(asked, ReportVoters) or maps.apply(asked)
+    await finish_failover(servers, maps)
     assert await client.ask("WAIT 2 500") == 0
     assert await client.ask(f"SET {KEY} newer", "WAIT 2 500") == 2
+
+
+async def test_wait_does_not_confirm_a_write_that_the_old_home_takes_during_a_failover(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """The old home lacks the new map, and its connections are dropped only at the next check."""
+    client, maps = servers.connect(5), DatacenterMaps(servers.map)
+    assert maps.apply(AcceptLoss(tuple(map(node_id, (1, 2, 3))), maps.newest.epoch))
+    for number in (4, 5, 6):
+        servers[number].cluster.set_map(maps.newest)
+    assert await client.ask(f"SET {KEY} lost") == "OK"
+    for number in (1, 2, 3):
+        servers.kill(number)
+    await finish_failover(servers, maps)
+    assert await client.pipeline(f"GET {KEY}", "WAIT 2 500") == ["old", 0]
+    assert await client.ask(f"SET {KEY} new", "WAIT 2 500") == 2
 
 
 @pytest.mark.slow
