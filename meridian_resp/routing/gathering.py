@@ -336,13 +336,19 @@ class Gathering:
         # A removed leader can take writes until its connection is dropped.
         changed |= self._orphans - orphans
         self._orphans = orphans
-        added = [current.partitions[number] for number in sorted(eras.keys() - self._reported)]
-        self._eras = eras
-        self._reported = {number for number, one in current.partitions.items() if one.voters}
-        for session in sessions() if changed or added else ():
-            for partition in added if session.written else ():
-                if partition.parent in session.written:
-                    session.written.setdefault(partition.number, 0)
+        reported = {number for number, one in current.partitions.items() if one.voters}
+        children: dict[int, list[int]] = {}
+        for number in (eras.keys() - self._eras.keys()) | (reported - self._reported):
+            if (parent := current.partitions[number].parent) is not None:
+                children.setdefault(parent, []).append(number)
+        self._eras, self._reported = eras, reported
+        for session in sessions() if changed or children else ():
+            parents = list(children.keys() & session.written.keys())
+            for parent in parents:  # the list grows, because one map may bring several splits
+                for number in children[parent]:
+                    session.written.setdefault(number, 0)
+                    if number in children and number > parent:
+                        parents.append(number)
             session.written.update(dict.fromkeys(changed & session.written.keys(), _NO_TERM))
 
     async def wait_copies(
