@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import logging
+import math
 import re
 import time
 import zlib
@@ -47,6 +48,8 @@ _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _DAY_S: Final = 86400
 #: The time between two copies counts as at most this part of the retention time.
 _PAUSE_SHARE_MAX: Final = 0.25
+#: Looking for expired copies takes about a second in an archive with 100,000 of them.
+_PRUNE_INTERVAL_S: Final = 60.0
 _CHUNK_BYTES: Final = 1 << 20
 
 
@@ -81,6 +84,7 @@ class FlushedSegments:
         self._run_blocking = run_blocking
         self._unix_ms = unix_ms
         self._backlog = backlog
+        self._pruned_s = -math.inf
 
     async def run(self) -> None:
         """Runs until cancelled. A segment that was archived but not removed is archived again."""
@@ -154,7 +158,12 @@ class FlushedSegments:
         """Removes the oldest of these segments until the others are within the limit."""
         bytes_max = self._options.wal_archive_backlog_mb * MEGABYTE
         with contextlib.suppress(OSError):  # The next attempt drops them.
-            while sum(map(self._files.size, names)) > bytes_max:
+            sizes = await self._run_blocking(lambda: [*map(self._files.size, names)])
+            total = sum(sizes)
+            for size in sizes:
+                if total <= bytes_max:
+                    break
+                total -= size
                 self._forget(names[0])
                 await self._run_blocking(self._files.unlink, names[0])
                 logger.error(
@@ -183,7 +192,9 @@ class FlushedSegments:
         stamp = time.strftime(_TIME_FORMAT, time.gmtime(now_s))
         archive.rename(temporary, f"{name.removesuffix('.wal')}_{stamp}{SUFFIX}")
         archive.sync_dir()
-        self._remove_expired(archive, now_s)
+        if abs(now_s - self._pruned_s) >= _PRUNE_INTERVAL_S:  # the clock may have been set back
+            self._pruned_s = now_s
+            self._remove_expired(archive, now_s)
 
     def _compress(self, name: str, archive: FileSystem, target: str) -> None:
         size = self._files.size(name)

@@ -7,6 +7,7 @@ import gzip
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -221,3 +222,26 @@ async def test_the_copy_of_a_removed_segment_survives_a_power_failure() -> None:
     archive = directory.archive.crash_clone(Random(1), "dropped")
     assert [gzip.decompress(archive.read(name)) for name in archive.names()] == [b"\1" * MEGABYTE]
     assert archive.names() == ["segment_0000000001_20260101T000000Z.wal.gz"]
+
+
+def tiny_segments(count: int, backlog_mb: int = 1024) -> Directory:
+    directory = Directory(0, backlog_mb)
+    for number in range(1, count + 1):
+        directory.files.create(segment_name(number)).append(b"records")
+    directory.tables.append(log_edit(LogState(first_number=count + 1)))
+    return directory
+
+
+async def test_dropping_many_segments_takes_linear_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = tiny_segments(100, backlog_mb=0)
+    directory.archive.on_call = FailWhile(errno.EIO, lambda operation, name: True)
+    monkeypatch.setattr(directory.files, "size", size := Mock(wraps=directory.files.size))
+    assert not await directory.flushed.step()
+    assert directory.flushed.dropped == 100 and size.call_count < 200
+
+
+async def test_the_archive_is_not_listed_for_each_segment(monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = tiny_segments(100)
+    monkeypatch.setattr(directory.archive, "names", names := Mock(wraps=directory.archive.names))
+    assert await directory.flushed.step()
+    assert names.call_count == 1
