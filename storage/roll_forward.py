@@ -61,6 +61,8 @@ if TYPE_CHECKING:
 #: This many compressed bytes contain the header of a segment.
 _COMPRESSED_HEAD_BYTES: Final = 1 << 17
 _COPY_BYTES: Final = 1 << 22
+#: Each flush replays the manifest. If that kept growing, a recovery would take quadratic time.
+_SEGMENTS_PER_MANIFEST: Final = 16
 
 
 @frozen
@@ -487,6 +489,9 @@ async def _flush(target: FileSystem, last_number: int) -> None:
         kind, number = parse_name(name) or (None, 0)
         if kind is FileKind.SEGMENT and number > last_number:
             target.unlink(name)  # the engine has started it, with a salt of its own
+    if last_number % _SEGMENTS_PER_MANIFEST == 0:
+        with closing(open_manifest(target, rotate_bytes=0)) as manifest:
+            manifest.append(VersionEdit())  # replaces all edits by a snapshot
 
 
 async def _run_once(function: Callable[..., Result], *arguments: object) -> Result:

@@ -329,3 +329,13 @@ def test_a_table_that_is_damaged_while_it_is_copied_ends_the_restore(
     assert main(["wal", "restore", str(new), "--copy", str(copy), "--log", str(data)]) == 1
     assert TABLE in capsys.readouterr().err
     assert not new.exists()
+
+
+def test_a_restore_keeps_the_manifest_short(tmp_path: Path) -> None:
+    """The manifest is replayed for each segment."""
+    data, new = tmp_path / "data", tmp_path / "new"
+    add_segments(data, 67)
+    assert main(["wal", "restore", str(new), "--log", str(data)]) == 0
+    (manifest,) = new.glob("MANIFEST_*")
+    assert manifest.stat().st_size < 4096
+    assert main(["verify", str(new)]) == 0
