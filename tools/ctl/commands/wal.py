@@ -6,7 +6,7 @@ import argparse
 import os
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from itertools import groupby
 from typing import TYPE_CHECKING
@@ -238,8 +238,20 @@ def _unfinished(directory: str) -> Iterator[OsFileSystem]:
             os.rename(path, directory)
             sync_directory(os.path.dirname(files.directory))
     except BaseException:
-        shutil.rmtree(path, ignore_errors=True)
+        with suppress(OSError):
+            _remove_unfinished(files)
         raise
+
+
+def _remove_unfinished(files: OsFileSystem) -> None:
+    """Removes the marker last, because the removal may be interrupted too."""
+    with suppress(OSError):  # a full disk must not prevent the removal
+        files.create(UNFINISHED).close()  # it is gone if only the rename has failed
+    for name in set(os.listdir(files.directory)) - {UNFINISHED}:
+        files.unlink(name)
+    with suppress(OSError):
+        files.sync_dir()
+    shutil.rmtree(files.directory)
 
 
 def run_dump(options: argparse.Namespace) -> Iterator[Line]:

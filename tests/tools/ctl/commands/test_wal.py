@@ -7,7 +7,11 @@ import json
 import os
 import shutil
 import signal
+from collections.abc import Iterator
+from contextlib import nullcontext
+from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -17,12 +21,13 @@ from meridian_resp.transfer.backups import Continuation
 from storage.backups import LogPosition
 from storage.engine import Engine
 from storage.entry_format import encode_effects
-from storage.filenames import segment_name
+from storage.filenames import UNFINISHED, segment_name
 from storage.group_state import GroupState
 from storage.keys import metadata_key
 from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string
+from storage.roll_forward import LoggedBatch, roll_forward
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
     LAST_SEGMENT,
@@ -339,3 +344,33 @@ def test_a_restore_keeps_the_manifest_short(tmp_path: Path) -> None:
     (manifest,) = new.glob("MANIFEST_*")
     assert manifest.stat().st_size < 4096
     assert main(["verify", str(new)]) == 0
+
+
+@pytest.mark.parametrize("unlinks", range(1, 5))
+def test_an_interrupted_removal_of_a_failed_restore_leaves_the_marker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unlinks: int
+) -> None:
+    """A second Ctrl-C must not leave a part of the files for a server to start on."""
+    data, left = tmp_path / "data", tmp_path / "new.unfinished"
+    add_segments(data, 3)
+    scandir, unlink, removed = os.scandir, os.unlink, []
+
+    def unlink_some(path: str, *, dir_fd: int | None = None) -> None:
+        unlink(path, dir_fd=dir_fd)
+        removed.append(path)
+        if len(removed) == unlinks:
+            raise KeyboardInterrupt
+
+    def marker_first(path: str) -> nullcontext[list[os.DirEntry[str]]]:
+        return nullcontext(sorted(scandir(path), key=lambda entry: entry.name != UNFINISHED))
+
+    def interrupted(*arguments: Any) -> Iterator[LoggedBatch]:
+        yield from islice(roll_forward(*arguments), 2)
+        patch.setattr(os, "scandir", marker_first)
+        patch.setattr(os, "unlink", unlink_some)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr("tools.ctl.commands.wal.roll_forward", interrupted)
+        assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(data)]) == 130
+    assert len(removed) == unlinks and UNFINISHED in os.listdir(left)
