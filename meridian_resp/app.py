@@ -68,6 +68,7 @@ from storage import StorageError
 from storage.engine import Engine
 from storage.filenames import (
     BACKUP_MANIFEST,
+    BACKUP_PART_SUFFIX,
     CURRENT,
     INCOMPLETE_BACKUP_MANIFEST,
     LOCK,
@@ -347,6 +348,12 @@ def _look_for_backups(directory: str) -> None:
             f"{os.path.abspath(directory)} contains a backup, which the server does not load, so"
             " all keys would be missing. Start it with another directory (option dir), then run"
             " `meridian-ctl restore`. See docs/backup.md"
+        )
+    if any(name.startswith("slot_") and name.endswith(BACKUP_PART_SUFFIX) for name in names):
+        raise OSError(
+            f"{os.path.abspath(directory)} contains a backup that has not finished, and no data"
+            " that the server can load. Start it with another directory (option dir), then run"
+            " `meridian-ctl restore` with a complete backup. See docs/backup.md"
         )
     if any(map(ARCHIVED_NAME.fullmatch, names)):
         raise OSError(

@@ -22,6 +22,8 @@ LOCK = "LOCK"
 BACKUP_MANIFEST = "backup.manifest"
 #: Takes its place in a backup that lacks damaged keys.
 INCOMPLETE_BACKUP_MANIFEST = "incomplete.manifest"
+#: Ends the names of the files with the keys of a backup. They are written before its manifest.
+BACKUP_PART_SUFFIX = ".part"
 #: An empty file that marks a data directory until `meridian-ctl wal restore` has built it.
 UNFINISHED = "UNFINISHED"
 

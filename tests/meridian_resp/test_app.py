@@ -212,6 +212,7 @@ def test_an_io_error_does_not_skip_the_checks_of_the_directory(
         ("backup.manifest", "meridian-ctl restore"),
         ("incomplete.manifest", "meridian-ctl restore"),
         ("segment_0000000001_20260101T000000Z.wal.gz", "meridian-ctl wal restore"),
+        ("slot_00000.part", "a backup that has not finished"),
         ("UNFINISHED", "that has not finished"),
     ],
 )

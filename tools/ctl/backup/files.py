@@ -22,7 +22,7 @@ from meridian_resp.transfer.restored import ElementCheck, checked_value
 from meridian_resp.types import collection_classes
 from storage.codec import checksum
 from storage.errors import CorruptionError
-from storage.filenames import BACKUP_MANIFEST, INCOMPLETE_BACKUP_MANIFEST
+from storage.filenames import BACKUP_MANIFEST, BACKUP_PART_SUFFIX, INCOMPLETE_BACKUP_MANIFEST
 from storage.group_state import Slots, other_slots
 from storage.keys import DRAFT_MARKER, SLOT_COUNT, element_prefix, metadata_key, parse_key
 from storage.os_files import names_in, path_exists, sync_directory
@@ -34,7 +34,7 @@ FORMAT: Final = 1
 MANIFEST: Final = BACKUP_MANIFEST
 #: The name if keys are missing, so that no script or older tool takes the backup for complete.
 INCOMPLETE_MANIFEST: Final = INCOMPLETE_BACKUP_MANIFEST
-PART_SUFFIX: Final = ".part"
+PART_SUFFIX: Final = BACKUP_PART_SUFFIX
 DRAFTS: Final = "drafts"
 #: Limit for a backup, and for each of its parts.
 DAMAGED_MAX: Final = 100_000
