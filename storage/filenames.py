@@ -8,7 +8,7 @@
     NAME.tmp                  an incomplete file with one of these names; removed at recovery
 
 Segments, tables and manifests are numbered separately. Segment numbers have no gaps. Numbers have
-at least ten digits, so names sort like numbers.
+at least ten digits, so names of equal length sort like numbers.
 """
 
 from __future__ import annotations

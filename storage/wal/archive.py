@@ -131,6 +131,7 @@ class FlushedSegments:
             kind, number = parse_name(name) or (None, 0)
             if kind is FileKind.SEGMENT and number < first:
                 found.append((number, name))
+        found.sort()
         left = self._backlog.bytes_max
         while found and left >= (size := self._trim(found[-1][1], ends.get(found[-1][0]))):
             left -= size

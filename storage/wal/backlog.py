@@ -120,6 +120,7 @@ class Backlog:
             kind, number = parse_name(name) or (None, 0)
             if kind is FileKind.SEGMENT and number <= self._store.log.last_number:
                 numbers.append(number)
+        numbers.sort()
         first = self._store.log.last_number + 1
         while numbers and numbers[-1] == first - 1:
             first = numbers.pop()

@@ -293,7 +293,7 @@ def _find_segments(files: SegmentFiles, log: LogState) -> list[_Found]:
     """Returns the segments whose records are not in tables, in order."""
     salts = {segment.number: segment.salt for segment in log.segments}
     found = []
-    for name in files.names():
+    for name in sorted(files.names(), key=len):  # numbers may have more than ten digits
         kind, number = parse_name(name) or (None, 0)
         if kind is not FileKind.SEGMENT or number < log.first_number:
             continue

@@ -245,3 +245,14 @@ async def test_the_archive_is_not_listed_for_each_segment(monkeypatch: pytest.Mo
     monkeypatch.setattr(directory.archive, "names", names := Mock(wraps=directory.archive.names))
     assert await directory.flushed.step()
     assert names.call_count == 1
+
+
+async def test_the_oldest_segment_is_dropped_when_numbers_get_an_eleventh_digit() -> None:
+    directory = Directory(0, backlog_mb=1)
+    older, newer = segment_name(10**10 - 1), segment_name(10**10)
+    directory.files.rename(segment_name(1), older)
+    directory.files.create(newer).append(b"records")
+    directory.tables.append(log_edit(LogState(first_number=10**10 + 1)))
+    directory.archive.on_call = FailWhile(errno.EIO, lambda operation, name: True)
+    assert not await directory.flushed.step()
+    assert directory.files.exists(newer) and not directory.files.exists(older)

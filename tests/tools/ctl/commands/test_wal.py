@@ -8,7 +8,7 @@ import os
 import shutil
 import signal
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -24,10 +24,12 @@ from storage.entry_format import encode_effects
 from storage.filenames import UNFINISHED, segment_name
 from storage.group_state import GroupState
 from storage.keys import metadata_key
+from storage.manifest.log import open_manifest
 from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string
 from storage.roll_forward import LoggedBatch, roll_forward
+from storage.wal.log_state import LogState, log_edit
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
     LAST_SEGMENT,
@@ -374,3 +376,11 @@ def test_an_interrupted_removal_of_a_failed_restore_leaves_the_marker(
         patch.setattr("tools.ctl.commands.wal.roll_forward", interrupted)
         assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(data)]) == 130
     assert len(removed) == unlinks and UNFINISHED in os.listdir(left)
+
+
+def test_segment_numbers_may_get_an_eleventh_digit(tmp_path: Path) -> None:
+    with closing(open_manifest(OsFileSystem(str(tmp_path)))) as manifest:
+        manifest.append(log_edit(LogState(first_number=10**10 - 2)))
+    add_segments(tmp_path, 4)
+    add_segments(tmp_path, 1)
+    assert main(["wal", "history", str(tmp_path)]) == 0
