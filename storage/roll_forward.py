@@ -485,6 +485,8 @@ async def _flush(target: FileSystem, last_number: int) -> None:
             statistics = engine.statistics()
             if statistics.flush_failures or statistics.compaction_failures:
                 raise RollForwardError(f"a table could not be written in {target.directory}")
+    # The engine is in a reference cycle, and each of its tables holds a file descriptor.
+    engine.store.install_tables((), {})
     for name in target.names():
         kind, number = parse_name(name) or (None, 0)
         if kind is FileKind.SEGMENT and number > last_number:

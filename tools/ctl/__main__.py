@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 
+from meridian_resp.server.open_files import raise_open_files_limit
 from storage import StorageError
 from tools.connection import Address, ConnectionLost, ErrorReply
 from tools.ctl.commands import (
@@ -64,6 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit code: 0 success, 1 failed or unhealthy, 2 wrong arguments, 3 incomplete."""
     options = parser().parse_args(arguments)
     run: Command = options.run
+    raise_open_files_limit()  # `wal restore` and `sstable repair` open all tables
     try:
         print_lines(run(options), is_json=options.json)
     except Failure as failure:

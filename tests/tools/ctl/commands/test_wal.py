@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import gc
 import json
 import os
+import resource
 import shutil
 import signal
 from collections.abc import Iterator
@@ -384,3 +386,29 @@ def test_segment_numbers_may_get_an_eleventh_digit(tmp_path: Path) -> None:
     add_segments(tmp_path, 4)
     add_segments(tmp_path, 1)
     assert main(["wal", "history", str(tmp_path)]) == 0
+
+
+def test_a_restore_needs_no_garbage_collection_to_close_tables(tmp_path: Path) -> None:
+    """Each segment opens all tables again."""
+    data = tmp_path / "data"
+    add_segments(data, 30, key=metadata_key(0, b"a"))
+    gc.collect()
+    gc.disable()
+    try:
+        before = len(os.listdir("/dev/fd"))
+        assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(data)]) == 0
+        assert len(os.listdir("/dev/fd")) <= before
+    finally:
+        gc.enable()
+
+
+def test_the_limit_of_open_files_is_raised_for_the_tables(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    add_segments(data, 1)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard - 1, hard))
+    try:
+        assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(data)]) == 0
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) == (hard, hard)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
