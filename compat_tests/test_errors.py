@@ -91,7 +91,8 @@ def test_unknown_subcommands(both2: Both, words: tuple[str | bytes, ...]) -> Non
         ("",),
         ("", "a"),
         (b"\x00",),
-        (b"GET\x00", "a"),
+        # Not GET: Redis compares names up to the zero byte if their random hashes collide.
+        (b"NOSUCH\x00x", "a"),
         (b"\xff\xfe", b"\xfd"),
         ("line\r\nbreak", "and\r\nanother"),
         ("'quoted'", "'a'", '"b"'),
