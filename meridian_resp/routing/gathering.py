@@ -318,9 +318,10 @@ class Gathering:
         current = self._replicas.map
         if current is None:
             return
+        is_first = not self._eras
         if current.cluster != self._cluster:  # its partitions have the same numbers
             self._cluster = current.cluster
-            for session in sessions():
+            for session in () if is_first else sessions():
                 session.written.update(dict.fromkeys(session.written, _NO_TERM))
         eras: dict[int, int] = {}
         for number, partition in current.partitions.items():
@@ -342,6 +343,8 @@ class Gathering:
             if (parent := current.partitions[number].parent) is not None:
                 children.setdefault(parent, []).append(number)
         self._eras, self._reported = eras, reported
+        if is_first:  # nothing was written yet, and a starting node cannot list its sessions
+            return
         for session in sessions() if changed or children else ():
             parents = list(children.keys() & session.written.keys())
             for parent in parents:  # the list grows, because one map may bring several splits
