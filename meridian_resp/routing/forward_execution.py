@@ -179,7 +179,7 @@ class _Answer:
 
 
 class _Confirmation(_Answer):
-    """The reply to `Kind.CONFIRM`. A quorum shrinks with the voters, but its count must not."""
+    """The reply to `Kind.CONFIRM`. It counts the copies again, because voters may be removed."""
 
     __slots__ = ("_is_met",)
 

@@ -309,11 +309,12 @@ class Gathering:
 
     # --- WAIT ---
 
-    def note_failovers(self, sessions: Callable[[], Iterable[Session]]) -> None:
+    def note_map(self, sessions: Callable[[], Iterable[Session]]) -> None:
         """Keeps WAIT from confirming writes that a failover may have lost; called for each map.
 
         WAIT must also ask a new partition, which may have got the writes to its parent. The parent
-        can take such writes until the new partition has reported its voters.
+        can take such writes until the new partition has reported its voters. Only the parent's
+        term matters, because each copy of the new partition has the writes from before the split.
         """
         current = self._replicas.map
         if current is None:
@@ -401,7 +402,10 @@ class Gathering:
         return copies
 
     def _is_majority(self, copies: int, number: int) -> bool:
-        """The voters in the map lag behind a split or a move, so the wanted ones count too."""
+        """Whether `copies` are a majority of the voters in the map, and of the wanted ones.
+
+        The former lag behind a split or a move.
+        """
         current = self._replicas.map
         partition = self._partitions.get(number)
         if current is None or partition is None:

@@ -432,7 +432,7 @@ class ClusterServing:
                 self._output.close_after_output(session, "this node is not a member of a cluster")
         connections.own.node = self._port.own_id
         self.replicas.change_map(cluster_map)
-        self.gathering.note_failovers(self._sessions)
+        self.gathering.note_map(self._sessions)
         self.routing.change_map()
         self.refresh()
         connections.connect(self.routing.wanted, now)
