@@ -247,6 +247,7 @@ def _remove_unfinished(files: OsFileSystem) -> None:
     """Removes the marker last, because the removal may be interrupted too."""
     with suppress(OSError):  # a full disk must not prevent the removal
         files.create(UNFINISHED).close()  # the marker is removed before the rename
+        files.sync_dir()
     for name in set(os.listdir(files.directory)) - {UNFINISHED}:
         files.unlink(name)
     with suppress(OSError):
