@@ -1,16 +1,15 @@
 """The history of the cluster as this node has seen it: joins, failures and changes of leaders.
 
 Each node keeps its own history, so that events are also recorded while the metadata log has no
-leader. The file has one JSON object per line and is not fsynced. Nothing depends on it, so damaged
-lines are skipped and write errors are only logged.
+leader. The file (docs/formats/cluster-journal.md) is not fsynced. Nothing depends on it, so
+damaged lines are skipped and write errors are only logged.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +24,7 @@ from cluster.overview import Event
 from cluster.slots import SlotSet
 from meridian_resp.session.cluster_port import ClusterPort
 from storage.blocking import run_in_thread
+from storage.codec import checksum
 
 logger = logging.getLogger(__name__)
 
@@ -53,8 +53,7 @@ class ClusterHistory:
             await trio.sleep(INTERVAL_S)
             if new := [Event(self._now_ms(), text) for text in self._changes()]:
                 self._events[:] = (self._events + new)[-EVENTS_MAX:]
-                data = msgspec.json.Encoder().encode_lines(self._events)
-                await run_in_thread(_save, path, data)
+                await run_in_thread(_save, path, list(self._events))
 
     def _changes(self) -> Iterator[str]:
         current = self._port.map()
@@ -116,23 +115,47 @@ def _takeovers(current: ClusterMap, old: SlotView, new: SlotView) -> Iterator[st
             yield f"{member.label} took over {gains[node]} of {len(slots)} partitions"
 
 
-def _load(path: Path) -> list[Event]:
-    events: deque[Event] = deque(maxlen=EVENTS_MAX)
+class _Line(msgspec.Struct, forbid_unknown_fields=True):
+    """An event in the file. Earlier builds wrote no checksum."""
+
+    time_ms: int
+    text: str
+    crc32c: int | None = None
+
+
+def _checksum(event: Event) -> int:
+    return checksum(f"{event.time_ms} {event.text}".encode())
+
+
+def _decode(data: bytes) -> Event | None:
+    """Returns None if the line is damaged."""
     try:
-        for line in path.read_bytes().splitlines():
-            with suppress(msgspec.DecodeError, UnicodeDecodeError):
-                events.append(msgspec.json.decode(line, type=Event))
+        line = msgspec.json.decode(data, type=_Line)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+    event = Event(line.time_ms, line.text)
+    return event if line.crc32c in (None, _checksum(event)) else None
+
+
+def _load(path: Path) -> list[Event]:
+    try:
+        lines = path.read_bytes().splitlines()
     except FileNotFoundError:
-        pass
+        return []
     except OSError as error:
         logger.warning("The history of events cannot be read: %s", error)
-    return list(events)
+        return []
+    events = [event for event in map(_decode, lines) if event is not None]
+    if skipped := len(lines) - len(events):
+        logger.warning("Damaged lines in %s were skipped: %d", path, skipped)
+    return events[-EVENTS_MAX:]
 
 
-def _save(path: Path, data: bytes) -> None:
+def _save(path: Path, events: list[Event]) -> None:
+    lines = [_Line(event.time_ms, event.text, _checksum(event)) for event in events]
     temporary = path.with_suffix(".new")
     try:
-        temporary.write_bytes(data)
+        temporary.write_bytes(msgspec.json.Encoder().encode_lines(lines))
         temporary.replace(path)
     except OSError as error:
         logger.warning("The history of events cannot be saved: %s", error)

@@ -54,6 +54,28 @@ async def test_events_survive_a_restart_and_a_damaged_line(
     assert events[:-1] == before
 
 
+async def test_a_flipped_bit_never_changes_an_event(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    step = fake_cluster(first_map(3)), "this node is up"
+    line = b'{"time_ms":5,"text":"n2 died","crc32c":1032523499}\n'
+    (tmp_path / FILE_NAME).write_bytes(line)
+    assert (await observe(autojump_clock, tmp_path, step))[:-1] == [Event(5, "n2 died")]
+    for at in range(len(line)):
+        damaged = bytearray(line)
+        damaged[at] ^= 1
+        (tmp_path / FILE_NAME).write_bytes(damaged)
+        assert (await observe(autojump_clock, tmp_path, step))[:-1] == [], damaged
+
+
+async def test_events_of_a_build_without_checksums_are_kept(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    (tmp_path / FILE_NAME).write_bytes(b'{"time_ms":5,"text":"n2 died"}\n')
+    step = fake_cluster(first_map(3)), "this node is up"
+    assert (await observe(autojump_clock, tmp_path, step))[:-1] == [Event(5, "n2 died")]
+
+
 async def test_events_are_shown_although_they_cannot_be_saved(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
