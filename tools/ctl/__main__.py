@@ -25,7 +25,7 @@ from tools.ctl.commands import (
     wal,
 )
 from tools.ctl.general import PASSWORD_VARIABLE, USER_VARIABLE, add_general
-from tools.ctl.output import Failure, Line, print_lines
+from tools.ctl.output import Failure, Line, OutputError, print_lines
 
 EXAMPLES = """\
 if something is wrong:
@@ -75,10 +75,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         hint = NO_PASSWORD if str(error).startswith("NOAUTH") else ""
         print(f"meridian-ctl: {error}{hint}", file=sys.stderr)
         return 1
-    except BrokenPipeError:
-        # The reader, for example `head`, has exited. This prevents an error message of Python at
-        # exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    except OutputError as error:
+        if not isinstance(error.cause, BrokenPipeError):  # a reader such as `head` has exited
+            print(f"meridian-ctl: {error}", file=sys.stderr)
         return 1
     except OSError as error:
         print(f"meridian-ctl: {error}", file=sys.stderr)

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import sys
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Union
 
 import attrs
+
+from tools.connection import reason
 
 Value = Union[str, int, float, bool, None, Sequence["Value"], Mapping[str, "Value"]]
 
@@ -47,8 +51,21 @@ class Failure(Exception):
         self.code = code
 
 
+class OutputError(Exception):
+    """Standard output failed. It is no OSError, which a command would blame on its own files."""
+
+    def __init__(self, cause: OSError) -> None:
+        self.cause = cause
+
+    def __str__(self) -> str:
+        return f"cannot write to standard output: {reason(self.cause)}"
+
+
 def print_lines(lines: Iterable[Line], *, is_json: bool) -> None:
-    """Prints lines as they arrive."""
+    """Prints lines as they arrive.
+
+    An OutputError or Ctrl-C is raised in the generator, so that it can say what it leaves undone.
+    """
     is_terminal = sys.stdout.isatty() and not is_json
     erase = ""
     try:
@@ -56,14 +73,29 @@ def print_lines(lines: Iterable[Line], *, is_json: bool) -> None:
             text = line.as_json() if is_json else line.text
             text = text.encode(errors="backslashreplace").decode()  # from arguments or file names
             if line.is_progress and is_terminal:
-                print(erase + text[: shutil.get_terminal_size().columns - 1], end="", flush=True)
+                _write(erase + text[: shutil.get_terminal_size().columns - 1])
                 erase = _ERASE_LINE
             elif text:
-                print(erase + text, flush=True)
+                _write(f"{erase}{text}\n")
                 erase = ""
+    except (OutputError, KeyboardInterrupt) as error:
+        if isinstance(lines, Generator):
+            lines.throw(error)
+        raise
     finally:
         if erase:
-            print()
+            with suppress(OutputError):  # the terminal may be closed
+                _write("\n")
+
+
+def _write(text: str) -> None:
+    try:
+        print(text, end="", flush=True)
+    except OSError as error:
+        # Otherwise Python would try again at exit, and print an error message.
+        with open(os.devnull, "wb") as null:
+            os.dup2(null.fileno(), sys.stdout.fileno())
+        raise OutputError(error) from error
 
 
 def print_remark(text: str) -> None:

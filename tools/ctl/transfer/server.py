@@ -24,7 +24,7 @@ from tools.connection import (
     as_list,
     parse_info,
 )
-from tools.ctl.output import Failure, print_remark, readable
+from tools.ctl.output import Failure, OutputError, print_remark, readable
 from tools.ctl.progress import Pace
 
 #: RESTORE of a collection with millions of elements takes minutes.
@@ -36,7 +36,9 @@ _PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUS
 _SCAN_COUNT: Final = 200
 #: A command needs this much room besides its payload.
 _COMMAND_BYTES: Final = 64 << 10
-_FAILURES: Final = Failure, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError
+_FAILURES: Final = (
+    Failure, OutputError, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError,
+)  # fmt: skip
 
 
 class ClientName(enum.Enum):
