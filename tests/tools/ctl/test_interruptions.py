@@ -4,17 +4,78 @@ from __future__ import annotations
 
 import io
 import os
+import signal
+from collections.abc import Iterator
 from contextlib import redirect_stdout
 from pathlib import Path
+from typing import Any
 
 import pytest
 import redis
 
+from tests.tools.ctl.test_guards import intercept
 from tests.tools.ctl.transfers import ctl
+from tools.connection import Request
 from tools.ctl.transfer.server import Ticker
 
 Capture = pytest.CaptureFixture[str]
 Patch = pytest.MonkeyPatch
+NOTHING_WRITTEN = {"backup": "No backup was written", "export": "No file was written"}
+
+
+@pytest.fixture(autouse=True)
+def unhandled() -> Iterator[list[int]]:
+    """The signals that would have killed the tool."""
+    found: list[int] = []
+    previous = {
+        number: signal.signal(number, lambda number, _: found.append(number))
+        for number in (signal.SIGTERM, signal.SIGHUP)
+    }
+    yield found
+    for number, handler in previous.items():
+        signal.signal(number, handler)
+
+
+def signal_at_first_read(monkeypatch: Patch, number: int) -> None:
+    def send(request: Request, answer: Any) -> Any:
+        if {"BACKUP-READ", "DUMP"} & {*request}:
+            signal.raise_signal(number)
+        return answer
+
+    intercept(monkeypatch, send)
+
+
+@pytest.mark.parametrize("command", NOTHING_WRITTEN)
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda it: it.name)
+def test_a_repeated_signal_leaves_no_file(
+    command: str,
+    number: int,
+    single: redis.Redis,
+    tmp_path: Path,
+    unhandled: list[int],
+    monkeypatch: Patch,
+    capsys: Capture,
+) -> None:
+    """A closing terminal may send SIGHUP twice, and `timeout` sends SIGTERM twice."""
+    unlink = os.unlink
+
+    def disturbed(path: str) -> None:
+        signal.raise_signal(number)
+        unlink(path)
+
+    signal_at_first_read(monkeypatch, number)
+    monkeypatch.setattr(os, "unlink", disturbed)
+    assert ctl(single, command, tmp_path / "new") == 130
+    assert f"interrupted. {NOTHING_WRITTEN[command]}" in capsys.readouterr().err
+    assert (os.listdir(tmp_path), unhandled) == ([], [])
+
+
+def test_a_backup_under_nohup_goes_on(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal_at_first_read(monkeypatch, signal.SIGHUP)
+    assert ctl(single, "backup", tmp_path / "b") == 0
 
 
 @pytest.mark.parametrize(

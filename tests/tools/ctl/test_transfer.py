@@ -411,13 +411,18 @@ def following(old: redis.Redis, new: redis.Redis, *options: str) -> Iterator[sub
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        # If the tests run as a background job of a shell script, they ignore SIGINT.
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+        preexec_fn=heed_signals,
     ) as process:
         try:
             yield process
         finally:
             process.kill()
+
+
+def heed_signals() -> None:
+    """The tests ignore these if they run as a background job of a shell script, or under nohup."""
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
 
 
 def wait_following(process: subprocess.Popen) -> None:
@@ -654,6 +659,14 @@ def test_a_replica_without_its_master_may_lack_writes(
             process.send_signal(signal.SIGINT)
             assert process.wait(30) == 1
             assert "has lost its master" in process.stderr.read()
+
+
+def test_a_closed_terminal_is_no_request_to_switch(old: redis.Redis, single: redis.Redis) -> None:
+    with following(old, single) as process:
+        wait_following(process)
+        process.send_signal(signal.SIGHUP)
+        assert process.wait(30) == 130
+        assert "its keys do not expire" in process.stderr.read()
 
 
 def test_sigterm_in_the_last_step_is_explained(old: redis.Redis, single: redis.Redis) -> None:

@@ -32,8 +32,6 @@ from tools.ctl.transfer.source import (
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
 
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-
 
 def add(commands: Commands) -> None:
     command = add_command(
@@ -175,23 +173,31 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     path = os.path.realpath(options.file)
     _require_free(options, path)
     directory, name = os.path.split(path)
-    temporary = ""
-    try:
-        with explained("No file was written"), _server(options) as server:
-            descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
+    with explained("No file was written"), _server(options) as server:
+        descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
+        with _removed_after_failure(temporary):
             with open(descriptor, "w+b") as file:
                 summary = yield from export(server, file, allows_changing=options.allow_changing)
                 file.flush()
                 os.fsync(descriptor)
             _require_free(options, path)  # Redis or another export may have created it
-        with explained(f"{options.file} is either unchanged or complete. Run the export again"):
-            os.replace(temporary, path)
-            sync_directory(directory)
+    with (
+        explained(f"{options.file} is either unchanged or complete. Run the export again"),
+        _removed_after_failure(temporary),
+    ):
+        os.replace(temporary, path)
+        sync_directory(directory)
+    yield summary
+
+
+@contextmanager
+def _removed_after_failure(path: str) -> Iterator[None]:
+    try:
+        yield
     except BaseException:
         with suppress(OSError):  # the file may not exist; keep the original error
-            os.unlink(temporary)
+            os.unlink(path)
         raise
-    yield summary
 
 
 def _require_free(options: argparse.Namespace, path: str) -> None:
@@ -236,15 +242,21 @@ def _require_all(work: Import) -> None:
 
 @contextmanager
 def _stop_request() -> Iterator[Callable[[], bool]]:
-    """Turns the first SIGINT or SIGTERM into a request to stop. The second one interrupts."""
+    """Turns the first SIGINT or SIGTERM into a request to stop. The second one interrupts.
+
+    SIGHUP interrupts at once, because a lost terminal does not mean that the writers have stopped.
+    """
     received: list[int] = []
 
     def handle(number: int, _: object) -> None:
-        if received:
+        if received or number == signal.SIGHUP:
             raise KeyboardInterrupt
         received.append(number)
 
-    previous = {number: signal.signal(number, handle) for number in _STOP_SIGNALS}
+    numbers = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+        numbers.append(signal.SIGHUP)
+    previous = {number: signal.signal(number, handle) for number in numbers}
     try:
         yield lambda: bool(received)
     finally:

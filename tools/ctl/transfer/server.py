@@ -36,6 +36,7 @@ _PASSING_ERRORS: Final = ("NOQUORUM", "UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "BUS
 _SCAN_COUNT: Final = 200
 #: A command needs this much room besides its payload.
 _COMMAND_BYTES: Final = 64 << 10
+_END_SIGNALS: Final = signal.SIGTERM, signal.SIGHUP
 _FAILURES: Final = (
     Failure, OutputError, ConnectionLost, ErrorReply, LinkError, RdbError, StorageError, OSError,
 )  # fmt: skip
@@ -204,20 +205,30 @@ class Server:
 
 @contextmanager
 def explained(consequence: str) -> Iterator[None]:
-    """Adds to the message of any failure what it means for the data. SIGTERM acts as Ctrl-C."""
-    previous = signal.signal(signal.SIGTERM, _interrupt)
+    """Adds to the message of any failure what it means for the data.
+
+    The first SIGTERM or SIGHUP acts as Ctrl-C. Later ones are ignored until the block has ended.
+    """
+    previous = {number: signal.getsignal(number) for number in _END_SIGNALS}
     try:
+        signal.signal(signal.SIGTERM, _interrupt)
+        if previous[signal.SIGHUP] != signal.SIG_IGN:  # as under nohup
+            signal.signal(signal.SIGHUP, _interrupt)
         yield
     except _FAILURES as error:
         raise Failure(f"{str(error).rstrip('.')}. {consequence}") from error
     except KeyboardInterrupt:
         raise Failure(f"interrupted. {consequence}", 130) from None
     finally:
-        signal.signal(signal.SIGTERM, previous)
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 def _interrupt(number: int, frame: FrameType | None) -> None:
     """Uses the handler of Ctrl-C, because that of Trio waits for a safe point."""
+    # A closing terminal, `timeout` and systemd may send two signals. The cleanup must go on.
+    for later in _END_SIGNALS:
+        signal.signal(later, lambda *_: None)
     handler = signal.getsignal(signal.SIGINT)
     (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
