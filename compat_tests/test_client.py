@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import time
 from typing import TYPE_CHECKING
 
@@ -266,6 +267,54 @@ def test_pause_of_writes(both2: Both) -> None:
     finally:
         both2.do("CLIENT", "UNPAUSE")
     other.reply()
+
+
+_READER = "#!lua flags=no-writes\nreturn redis.call('get', 'key')"
+_LIBRARY = """#!lua name=paused
+local function read() return redis.call('get', 'key') end
+redis.register_function{function_name='read', flags={'no-writes'}, callback=read}
+redis.register_function('write', function() return redis.call('incr', 'key') end)"""
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+@pytest.mark.parametrize(
+    ("name", "script", "waits"),
+    [
+        ("EVAL", _READER, False),
+        ("EVALSHA", hashlib.sha1(_READER.encode()).hexdigest(), False),
+        ("FCALL", "read", False),
+        ("EVAL", "#!lua flags=no-writes\nreturn redis.pcall('incr', 'key')", False),
+        ("EVAL_RO", "return 1", False),
+        ("EVAL", "#!lua\nreturn redis.call('incr', 'key')", True),
+        ("EVAL", "return 1", True),
+        ("EVAL", "#!lua flags=no-writes,unknown\nreturn 1", True),
+        ("EVALSHA", "0" * 40, True),
+        ("FCALL", "write", True),
+        ("FCALL", "missing", True),
+    ],
+)
+def test_pause_of_writes_lets_only_read_only_scripts_run(
+    both2: Both, name: str, script: str, waits: bool, is_queued: bool
+) -> None:
+    other, request = both2.another(), [name, script, "0"]
+    both2.do("SCRIPT", "LOAD", _READER)
+    both2.do("FUNCTION", "LOAD", "REPLACE", _LIBRARY)
+    if is_queued:
+        other.do("MULTI")
+        other.do(*request)
+        request = ["EXEC"]
+    both2.do("CLIENT", "PAUSE", "600000", "WRITE")
+    try:
+        for client in (other.redis, other.meridian):
+            client.send(*request)
+        if waits:
+            other.silence()
+            both2.do("CLIENT", "UNPAUSE")
+        other.reply()
+        both2.do("GET", "key")
+    finally:
+        both2.do("CLIENT", "UNPAUSE")
+        both2.do("FUNCTION", "FLUSH")
 
 
 def test_pause_of_everything(both2: Both) -> None:

@@ -25,6 +25,7 @@ from meridian_resp.errors import (
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
+from meridian_resp.session.script_port import ScriptFlag
 from storage import StorageError
 
 if TYPE_CHECKING:
@@ -113,13 +114,20 @@ def prepare_keys(context: Context, queue: list[tuple[CommandSpec, list[bytes]]])
                     database.prepare(key, need, whole, is_written=Flag.READONLY not in spec.flags)
 
 
+def script_flags(context: Context, spec: CommandSpec, given: list[bytes]) -> ScriptFlag:
+    """Returns the flags of the script that a command runs; none if it is another command."""
+    if Flag.SCRIPT not in spec.flags:
+        return ScriptFlag(0)
+    server, script = context.server, split_level(given)[1][1]
+    if spec.name.startswith("fcall"):
+        return server.functions.flags(script) or ScriptFlag(0)
+    return server.scripts.flags(script, is_digest="sha" in spec.name) or ScriptFlag(0)
+
+
 def _may_script_get_oom(context: Context, spec: CommandSpec, given: list[bytes]) -> bool:
     if Flag.SCRIPT not in spec.flags or Flag.READONLY in spec.flags:
         return False
-    script = split_level(given)[1][1]
-    if spec.name == "fcall":
-        return context.server.functions.may_get_oom(script)
-    return context.server.scripts.may_get_oom(script, is_digest=spec.name == "evalsha")
+    return not script_flags(context, spec, given) & (ScriptFlag.ALLOW_OOM | ScriptFlag.NO_WRITES)
 
 
 def _kinds_of_script(

@@ -21,7 +21,8 @@ from meridian_resp.commands.arguments import shown
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import CompileError, Failure, Interpreter
-from meridian_resp.scripting.scripts import FLAGS, Script, ScriptFlag, Scripts
+from meridian_resp.scripting.scripts import FLAGS, Script, Scripts
+from meridian_resp.session.script_port import ScriptFlag
 
 logger = logging.getLogger(__name__)
 

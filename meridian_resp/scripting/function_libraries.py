@@ -25,14 +25,7 @@ from meridian_resp.protocol.replies import (
 )
 from meridian_resp.scripting.catalog import Catalog, Function, Sources, library_name
 from meridian_resp.scripting.library_store import FUNCTIONS, LibraryStore
-from meridian_resp.scripting.scripts import (
-    FLAGS,
-    NEGATIVE_KEYS,
-    TOO_MANY_KEYS,
-    Script,
-    Scripts,
-    may_get_oom,
-)
+from meridian_resp.scripting.scripts import FLAGS, NEGATIVE_KEYS, TOO_MANY_KEYS, Script, Scripts
 from meridian_resp.session.outcomes import Later
 from meridian_resp.transfer.payloads import write_libraries
 
@@ -42,6 +35,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.glob import Matcher
     from meridian_resp.session.context import Context
     from meridian_resp.session.outcomes import Outcome
+    from meridian_resp.session.script_port import ScriptFlag
 
 
 class FunctionLibraries:
@@ -75,9 +69,9 @@ class FunctionLibraries:
         function = self._find(name)
         return frozenset() if function is None else self._scripts.whole_kinds_of(function)
 
-    def may_get_oom(self, name: bytes) -> bool:
+    def flags(self, name: bytes) -> ScriptFlag | None:
         function = self._find(name)
-        return function is None or may_get_oom(function.flags)
+        return None if function is None else function.flags
 
     def _find(self, name: bytes) -> Script | None:
         try:

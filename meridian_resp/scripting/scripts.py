@@ -7,7 +7,6 @@ written data. If it writes more than `transaction-size-max-bytes`, it ends and i
 
 from __future__ import annotations
 
-import enum
 import hashlib
 import logging
 import math
@@ -32,6 +31,7 @@ from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.protocol.inline import split_inline
 from meridian_resp.scripting.interpreter import LOAD_TIMEOUT, CompileError, Failure, Interpreter
 from meridian_resp.scripting.interpreter import OUT_OF_MEMORY as SCRIPT_OUT_OF_MEMORY
+from meridian_resp.session.script_port import ScriptFlag
 
 if TYPE_CHECKING:
     from meridian_resp.config.settings import Settings
@@ -59,18 +59,6 @@ KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
 STOPPED: Final = b"ERR The server is stopping"
 READ_ONLY_CALL: Final = "ERR Can not execute a script with write flag using *_ro command."
 NOT_IN_CLUSTERS: Final = "ERR Can not run script on cluster, 'no-cluster' flag is set."
-
-
-class ScriptFlag(enum.Flag):
-    """Flags in the first line of a script: `#!lua flags=no-writes,allow-oom`."""
-
-    NO_WRITES = enum.auto()
-    ALLOW_OOM = enum.auto()
-    ALLOW_STALE = enum.auto()
-    NO_CLUSTER = enum.auto()
-    ALLOW_CROSS_SLOT_KEYS = enum.auto()
-
-
 FLAGS: Final = {flag.name.lower().replace("_", "-"): flag for flag in ScriptFlag if flag.name}
 
 
@@ -243,12 +231,12 @@ class Scripts:
             script.whole_kinds = kinds_needed_whole(script.source, self._context.commands)
         return script.whole_kinds
 
-    def may_get_oom(self, given: bytes, *, is_digest: bool) -> bool:
+    def flags(self, given: bytes, *, is_digest: bool) -> ScriptFlag | None:
         source = self.source(given) if is_digest else given
         try:
-            return may_get_oom(flags_of(source or b""))
+            return flags_of(source or b"")
         except CommandError:
-            return True
+            return None
 
     def has(self, digest: bytes) -> bool:
         return digest.decode("latin-1").lower() in self._scripts
@@ -457,11 +445,6 @@ class Scripts:
                     writes_refused("a script was ended because the server is stopping")
                 )
             self.running.end, self._is_stopping = STOPPED, True
-
-
-def may_get_oom(flags: ScriptFlag | None) -> bool:
-    """Returns whether a script with these flags, or one of its commands, may be refused."""
-    return flags is None or not flags & (ScriptFlag.ALLOW_OOM | ScriptFlag.NO_WRITES)
 
 
 def flags_of(source: bytes) -> ScriptFlag | None:

@@ -9,12 +9,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors
+from meridian_resp.commands.transactions import script_flags
 from meridian_resp.session.registry import WRITING, CommandSpec, Flag
-from meridian_resp.session.runnable import AllowedCommands, Runnable
+from meridian_resp.session.runnable import AllowedCommands
+from meridian_resp.session.script_port import ScriptFlag
 from meridian_resp.session.session import ReplyMode, Session
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.keyspace import Keyspace
+    from meridian_resp.session.context import Context
     from storage.disk_space import Shortage
 
 #: With a lower SLOWLOG threshold in microseconds, every command is timed individually.
@@ -235,18 +238,22 @@ class Conditions:
             return True
         return False
 
-    def must_pause(self, session: Session, runnable: Runnable) -> bool:
+    def must_pause(
+        self, context: Context, session: Session, spec: CommandSpec, arguments: list[bytes]
+    ) -> bool:
         """Returns whether a command must wait for the end of a pause."""
         # Expired keys stay until `unpause`, so an earlier write would be lost with its key.
         if not self._pause_until_ms:
             return False
-        if (runnable.spec.container or runnable.name) in _NOT_PAUSED:
+        if (spec.container or spec.name) in _NOT_PAUSED:
             return False
         if not (self._pause_writes_only or session.is_replica):
             return True
-        if runnable.name == "exec":
-            return has_writes(session)
-        return bool(runnable.spec.flags & WRITING)
+        commands = session.queue or () if spec.name == "exec" else [(spec, arguments)]
+        return any(
+            one.flags & WRITING and ScriptFlag.NO_WRITES not in script_flags(context, one, given)
+            for one, given in commands
+        )
 
     def _derive(self) -> None:
         self.has_role_checks = self.lacks_replicas or self._is_replica

@@ -442,7 +442,7 @@ class Dispatcher:
             if Flag.NO_MULTI in spec.flags:
                 return self._refuse(session, runnable, errors.NOT_IN_MULTI)
             return self._queue(session, runnable, given, arguments)
-        if self._conditions.must_pause(session, runnable) and not (
+        if self._conditions.must_pause(self._context, session, spec, arguments) and not (
             isinstance(given, Restarted) and self._blocks_elsewhere(session, spec, arguments)
         ):
             raise MustWait

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -10,6 +11,16 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.glob import Matcher
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.session.outcomes import Outcome
+
+
+class ScriptFlag(enum.Flag):
+    """Flags in the first line of a script: `#!lua flags=no-writes,allow-oom`."""
+
+    NO_WRITES = enum.auto()
+    ALLOW_OOM = enum.auto()
+    ALLOW_STALE = enum.auto()
+    NO_CLUSTER = enum.auto()
+    ALLOW_CROSS_SLOT_KEYS = enum.auto()
 
 
 class ScriptPort(Protocol):
@@ -38,8 +49,8 @@ class ScriptPort(Protocol):
     def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
         """Returns the kinds of collections that a script loads; none if it cannot run."""
 
-    def may_get_oom(self, given: bytes, *, is_digest: bool) -> bool:
-        """Returns False if the flags of a script let it run above `maxmemory`."""
+    def flags(self, given: bytes, *, is_digest: bool) -> ScriptFlag | None:
+        """Returns None if the script is unknown, or has no valid `#!lua` line."""
 
     def has(self, digest: bytes) -> bool:
         """Returns whether a script is stored."""
@@ -69,8 +80,8 @@ class FunctionPort(Protocol):
     def whole_kinds(self, name: bytes) -> frozenset[int]:
         """Returns the kinds of collections that a function loads; none if it cannot run."""
 
-    def may_get_oom(self, name: bytes) -> bool:
-        """Returns False if the flags of a function let it run above `maxmemory`."""
+    def flags(self, name: bytes) -> ScriptFlag | None:
+        """Returns None if the function is unknown."""
 
     def load(self, code: bytes, *, may_replace: bool) -> Outcome:
         """Stores a library; the reply is its name."""
