@@ -119,6 +119,8 @@ class MetadataGroup:
         self._durable_commit = durable.hard_state.commit
         self._is_formed = durable.snapshot.index > INITIAL_INDEX
         self._received_map: ClusterMap | None = None
+        #: Size of the entries applied since this node last took a snapshot.
+        self._applied_bytes = 0
         #: Queued records, which `stable` does not reflect yet.
         self._unsaved: deque[list[Record]] = deque()
         if self._is_formed:
@@ -249,14 +251,20 @@ class MetadataGroup:
             else:
                 self.hard_state = HardState(self.hard_state.term, self.hard_state.vote, last.index)
                 self._save([hard_state_record(self.cluster, self.hard_state)], publish)
-        if last.index - self.stable.snapshot().index >= self._options.snapshot_entries:
+        self._applied_bytes += sum(entry.size_bytes for entry in entries)
+        self._take_snapshot_if_due(last)
+        return outcomes
+
+    def _take_snapshot_if_due(self, last: Entry) -> None:
+        options, previous = self._options, self.stable.snapshot().index
+        is_large = self._applied_bytes >= options.snapshot_bytes
+        if is_large or last.index - previous >= options.snapshot_entries:
             configuration = self.raft.configuration_at(last.index)
             self.stable.set_snapshot(Snapshot(last.index, last.term, configuration))
-            self._snapshot_map = self.map
-            self.stable.compact(max(last.index - self._options.kept_entries, 0))
+            self._snapshot_map, self._applied_bytes = self.map, 0
+            self.stable.compact(max(last.index - options.kept_entries, previous))
             # Only a rewrite saves the snapshot. Without it, each start repeats all these commands.
             self._saves.request_rewrite()
-        return outcomes
 
     def _publish(self, newer: ClusterMap | None, changes: list[Change], now: float) -> None:
         assert newer is not None

@@ -23,7 +23,10 @@ class MetadataOptions:
 
     Attributes:
         snapshot_entries: applied entries between two snapshots.
-        kept_entries: entries that stay in the log after a snapshot, for lagging members.
+        snapshot_bytes: size of applied entries that causes a snapshot sooner. A rewrite of the
+            journal has all entries since the snapshot, and must fit in `unsaved_bytes_max`.
+        kept_entries: entries that stay in the log after a snapshot, for lagging members. Those
+            before the previous snapshot never stay.
         kept_changes: commands kept for deltas; a node that lags more gets the whole map.
         proposals_max: pending proposals of this node; further ones are refused.
         proposal_deadline_s: after this long the outcome of a proposal is reported as unknown.
@@ -43,6 +46,7 @@ class MetadataOptions:
 
     raft: RaftOptions = field(factory=metadata_raft_options)
     snapshot_entries: int = 1000
+    snapshot_bytes: int = 4 << 20
     kept_entries: int = 200
     kept_changes: int = 128
     proposals_max: int = 1024
@@ -65,6 +69,7 @@ class MetadataOptions:
         self.raft.validate()
         for name in (
             "snapshot_entries",
+            "snapshot_bytes",
             "kept_changes",
             "proposals_max",
             "proposal_deadline_s",

@@ -13,7 +13,7 @@ from cluster.events import Answered, Outbox, SendMessage
 from cluster.identity import ClusterId, NodeId
 from cluster.journal.records import Record, RecordKind
 from cluster.membership.events import EpochSeen
-from cluster.metadata.commands import Proposal, SetSetting, SetWeight
+from cluster.metadata.commands import ChangeLibraries, Proposal, SetSetting, SetWeight
 from cluster.metadata.deltas import Delta
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.metadata_log import LogMessage, MetadataLog
@@ -374,6 +374,16 @@ def test_a_snapshot_lacks_a_configuration_that_is_not_committed() -> None:
     assert recover(node.log.records()).group.snapshot == Snapshot(
         last, 5, Configuration.of(N1, N2, N3)
     )
+
+
+def test_large_entries_cause_a_snapshot_sooner() -> None:
+    node = Node(voters=1)
+    for request_id in range(1, 31):
+        node.log.propose(Proposal(request_id, ChangeLibraries(b"", {"f": bytes(1 << 20)})), 0.0)
+        node.sync()
+        assert sum(len(record.payload) for record in node.log.records()) < 5 << 20
+        assert node.log.status.last_index - node.log.status.first_index < 10
+    assert len(node.answers) == 30
 
 
 def test_a_map_follower_does_not_become_a_learner_of_another_cluster() -> None:
