@@ -40,6 +40,10 @@ _ATTEMPTS_MAX: Final = 50
 _RETRY_S: Final = 1.0
 _NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
 _SHARING: Final = "TRYAGAIN The functions or indexes of this node are not in the cluster map yet"
+_TOO_LARGE: Final = (
+    "ERR The libraries and the definitions of indexes together exceed the limit of "
+    f"{libraries.CODE_BYTES_MAX >> 20} MB"
+)
 
 
 @attrs.frozen
@@ -223,6 +227,8 @@ class LibraryStore:
             entries, prefix = libraries.libraries_of(current), self._subject.prefix
             changed = entries | {prefix + name: b"" for name in before}
             changed |= {prefix + name: code for name, code in after.items()}
+            if sum(map(len, changed.values())) > libraries.CODE_BYTES_MAX:
+                raise CommandError(_TOO_LARGE)  # or all voters would save each rejected attempt
             try:
                 # Proposed even if nothing changes, because this node's map may be outdated.
                 return (await port.request(libraries.command_for(entries, changed))).epoch

@@ -201,6 +201,24 @@ def test_the_size_of_all_libraries_is_limited() -> None:
     assert server.ask(client, "FCALL g 0") == NOT_FOUND
 
 
+async def test_a_library_that_does_not_fit_with_the_indexes_waits_without_proposals(
+    autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Every voter would save each rejected proposal, with all its code."""
+    async with sharing_servers() as servers:
+        port = servers[4].cluster
+        assert await servers.ask(1, f"FT.CREATE books SCHEMA {'a' * 60_000} TAG") == "OK"
+        port.set_map(None)
+        assert await servers.ask(4, load("1" + " " * 1_000_000)) == "f"
+        port.set_map(servers.map)
+        await trio.sleep(3)
+        assert not any(isinstance(asked, ChangeLibraries) for asked in port.asked)
+        assert "together exceed the limit of 1 MB" in caplog.text
+        assert await servers.ask(1, "FT.DROPINDEX books") == "OK"
+        await trio.sleep(3)
+        assert await servers.ask(2, "FCALL f 0") == 1
+
+
 async def test_a_joining_node_with_a_failing_disk_shares_its_libraries_once(
     autojump_clock: Clock,
 ) -> None:
