@@ -186,6 +186,7 @@ class World:
         process.journal.close()
         machine.process = None
         machine.port.is_up = False
+        machine.paused_until = 0.0
         machine.inbox.clear()
         machine.answers.clear()
         machine.map = None
