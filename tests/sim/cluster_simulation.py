@@ -18,6 +18,7 @@ from functools import partial
 from attrs import frozen
 
 from cluster.metadata.commands import AssignSlots, SetConfigEpoch
+from cluster.metadata.options import MetadataOptions
 from cluster.options import ControlOptions
 from cluster.requests import Meet, Reset
 from cluster.slots import SLOT_COUNT, SlotSet
@@ -59,7 +60,14 @@ class Simulation:
         self._first: list[SimulatedMachine] = []
 
     def options(self) -> ControlOptions:
-        return ControlOptions(journal_rewrite_bytes=_JOURNAL_REWRITE_BYTES)
+        """Draws the options of a machine. Most take snapshots within a short history."""
+        metadata = MetadataOptions(
+            snapshot_entries=self._rng.choice((1, 3, 10, 1000)),
+            snapshot_bytes=self._rng.choice((2000, 4 << 20)),
+            kept_entries=self._rng.choice((0, 2, 200)),
+            kept_changes=self._rng.choice((1, 128)),
+        )
+        return ControlOptions(metadata=metadata, journal_rewrite_bytes=_JOURNAL_REWRITE_BYTES)
 
     def run(self) -> Outcome:
         faults, network, world = self.faults, self.network, self.world
