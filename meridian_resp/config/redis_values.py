@@ -34,9 +34,9 @@ class SavePointsType(ValueType[tuple[SavePoint, ...]]):
     def parse(
         self, arguments: Sequence[str], current: tuple[SavePoint, ...]
     ) -> tuple[SavePoint, ...]:
-        if list(arguments) == [""]:
+        if list(arguments) in ([], [""]):
             return ()
-        if not arguments or len(arguments) % 2:
+        if len(arguments) % 2:
             raise ValueRefusedError("Invalid save parameters")
         return tuple(
             _save_point(seconds, changes)

@@ -157,6 +157,12 @@ def test_lines_that_add_up_replace_the_earlier_source() -> None:
     assert list(target.save) == [SavePoint(60, 5)]
 
 
+def test_a_save_line_without_a_value_means_no_snapshots() -> None:
+    target = Parameters(save=(SavePoint(1, 1),))
+    assert not applied_text("save\n", target).problems
+    assert target.save == ()
+
+
 def test_problems_name_parameter_bounds_and_value() -> None:
     target = Parameters()
     applied = applied_text("hz abc\nport 70000\nappendfsync x\nmaxclients 5\ntimeout\n", target)
