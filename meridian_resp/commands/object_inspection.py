@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from meridian_resp.commands.declarations import KEY
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.commands.reading import look_up
+from meridian_resp.config.choices import EvictionPolicy
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.kinds import Kind
@@ -37,6 +38,9 @@ SHARED_REFERENCES: Final = 2**31 - 1
 NO_FREQUENCY: Final = (
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that "
     "when switching between policies at runtime LRU and LFU data will take some time to adjust."
+)
+NO_FREQUENCY_WITH_LFU: Final = (
+    "ERR access frequency is not tracked: in Meridian, the LFU policies use approximate LRU"
 )
 HELP: Final = (
     ("ENCODING <key>", "The representation that Redis would choose for the value."),
@@ -122,7 +126,9 @@ def object_freq(context: Context, arguments: list[bytes]) -> Reply:
     """OBJECT FREQ key."""
     if look_up(context, arguments[2]) is None:
         return None
-    raise CommandError(NO_FREQUENCY)
+    policy = context.settings.maxmemory_policy
+    is_lfu = policy in (EvictionPolicy.ALLKEYS_LFU, EvictionPolicy.VOLATILE_LFU)
+    raise CommandError(NO_FREQUENCY_WITH_LFU if is_lfu else NO_FREQUENCY)
 
 
 @command(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from meridian_resp.config.choices import EvictionPolicy
+from meridian_resp.config.settings import Settings
 from tests.harness.command_runner import CommandRunner
 
 NULL = b"$-1\r\n"
@@ -51,6 +53,13 @@ def test_idletime_counts_from_the_last_write(runner: CommandRunner) -> None:
 def test_frequency_is_not_counted(runner: CommandRunner) -> None:
     runner.run("SET k v")
     assert runner.run("OBJECT FREQ k").startswith(b"-ERR An LFU maxmemory policy is not selected")
+
+
+@pytest.mark.parametrize("policy", [EvictionPolicy.ALLKEYS_LFU, EvictionPolicy.VOLATILE_LFU])
+def test_frequency_does_not_ask_for_a_policy_that_is_selected(policy: EvictionPolicy) -> None:
+    runner = CommandRunner(settings=Settings(maxmemory_policy=policy))
+    runner.run("SET k v")
+    assert runner.run("OBJECT FREQ k").startswith(b"-ERR access frequency is not tracked")
 
 
 @pytest.mark.parametrize("word", ["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"])
