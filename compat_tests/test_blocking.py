@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -258,6 +259,18 @@ def test_unblock(both: Both) -> None:
     both.do("CLIENT", "UNBLOCK", 1, "WRONG")
     both.do("RPUSH", "k", "a")
     waiting.silence()
+
+
+def test_unblock_with_an_error_counts_as_a_failed_call(both: Both) -> None:
+    both.do("CONFIG", "RESETSTAT")
+    waiting = both.another()
+    numbers = waiting.values("CLIENT", "ID")
+    block(waiting, "BLPOP", "k", 0)
+    for client, number in zip((both.redis, both.meridian), numbers, strict=True):
+        client.value("CLIENT", "UNBLOCK", number, "ERROR")
+    waiting.reply()
+    for client in (both.redis, both.meridian):
+        assert re.search(rb"cmdstat_blpop:calls=1,.*,failed_calls=1", client.value("INFO", "all"))
 
 
 def test_unblock_ends_wait(both: Both) -> None:

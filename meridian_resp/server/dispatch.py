@@ -284,7 +284,10 @@ class Dispatcher:
         """Ends a blocked command with null or an error; returns False if there is none."""
         if (command := self.blocked.remove(session)) is None:
             return False
-        reply = NULL_ARRAY if refusal is None else self.accounting.count_error(refusal)
+        reply: Reply = NULL_ARRAY
+        if refusal is not None:
+            command.runnable.errors += 1
+            reply = self.accounting.count_error(refusal)
         self._end_blocked(command, reply)
         return True
 
