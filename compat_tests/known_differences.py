@@ -97,6 +97,21 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Meridian uses another allocator and other representations of values.",
     ),
     KnownDifference(
+        "used-memory",
+        "used_memory in INFO",
+        "allocated bytes, which maxmemory limits",
+        "the resident size of the process if maxmemory is 0, otherwise the size of the cached "
+        "keys and values. So it drops when a limit is set",
+        "Dashboards show its ratio to maxmemory. used_memory_rss is always the resident size.",
+    ),
+    KnownDifference(
+        "latency-events",
+        "LATENCY LATEST, HISTORY, GRAPH, DOCTOR",
+        "also have events such as `expire-cycle`, `eviction-cycle` and `fork`",
+        "have only `command` and `fast-command`",
+        "Only commands are measured for them. See /metrics for the other work of the server.",
+    ),
+    KnownDifference(
         "encoding",
         "OBJECT ENCODING, OBJECT REFCOUNT, DEBUG OBJECT",
         "int, embstr or raw, and shared or not, depending on the key's history",
@@ -249,7 +264,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "PUBLISH in a transaction, to a channel that the client itself has subscribed to",
         "the message is in the middle of EXEC's reply",
         "the message comes before EXEC's reply",
-        "A push inside of an array confuses clients. Redis changed this in 7.2, too.",
+        "A push inside of an array confuses clients. From 7.2 on, Redis sends it after the reply.",
     ),
     KnownDifference(
         "silence-in-transactions",
@@ -574,7 +589,24 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "changes where dumps are written",
         "`can't set immutable config`",
         "The log and the tables are open in that directory. All other parameters that both "
-        "servers have, and that Redis changes at run time, can be changed.",
+        "servers have, and that Redis changes at run time, can be changed, except for the next "
+        "row.",
+    ),
+    KnownDifference(
+        "refused-settings",
+        "CONFIG SET appendonly no, and of parameters that CONFIG GET does not list, such as "
+        "dbfilename, activedefrag, latency-tracking and maxmemory-clients",
+        "changes them",
+        "returns an error with the reason. In a redis.conf they are ignored with a warning",
+        "OK would say that the setting is in force. Every write is logged.",
+    ),
+    KnownDifference(
+        "output-limit",
+        "client-output-buffer-limit",
+        "counts a reply before it is sent, so one reply above the hard limit closes the "
+        "connection",
+        "counts only what the socket has not accepted, so such a reply may still arrive",
+        "The limit protects the memory of the server, and the buffer of a socket is not in it.",
     ),
     KnownDifference(
         "cluster-flush",
@@ -613,8 +645,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "redis_version of the server",
         "redis_version 7.4.0, and its own version in meridian_version. Commands that 7.0 has "
         "reply as in 7.0: XINFO has no `inactive` and `active-time`, scores have up to 17 digits, "
-        "small lists and sets are not `listpack`, and scripts have no `os.clock`. But SSCAN "
-        "returns a small set in one call, as in 7.2",
+        "small lists and sets are not `listpack`, scripts have no `os.clock`, and a blocked "
+        "XREADGROUP whose key is deleted gets UNBLOCKED, not NOGROUP. But SSCAN returns a small "
+        "set in one call, as in 7.2",
         "Clients use field expiry and client-side caching only if the version is at least 7.4.",
     ),
     KnownDifference(
