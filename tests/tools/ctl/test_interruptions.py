@@ -117,3 +117,26 @@ def test_a_restore_that_stops_in_its_output_says_what_is_left(
     with Failing(open(os.devnull, "wb")) as output, redirect_stdout(output):
         assert ctl(single, "restore", "--replace", tmp_path / "b") == code
     assert capsys.readouterr().err == f"meridian-ctl: {cause}. {consequence}\n"
+
+
+@pytest.mark.parametrize(("save", "load"), [("backup", "restore"), ("export", "import")])
+def test_finished_work_is_not_called_incomplete_if_only_its_summary_is_lost(
+    save: str, load: str, single: redis.Redis, tmp_path: Path, capsys: Capture
+) -> None:
+    class Failing(io.TextIOWrapper):
+        def write(self, text: str) -> int:
+            if text.startswith(("backed up", "exported", "restored", "imported")):
+                raise OSError(28, "No space")
+            return len(text)
+
+    def run(command: str) -> None:
+        with Failing(open(os.devnull, "wb")) as output, redirect_stdout(output):
+            assert ctl(single, command, tmp_path / "saved") == 1
+        message = capsys.readouterr().err
+        assert message == "meridian-ctl: cannot write to standard output: No space\n"
+
+    single.set("key", 1)
+    run(save)
+    single.flushall()
+    run(load)
+    assert single.exists("key")

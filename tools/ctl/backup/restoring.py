@@ -128,8 +128,8 @@ class Restoring:
         self._done_bytes = self._keys = self._expired = self._unwanted = 0
         self._selected: int | None = None
 
-    def run(self) -> Iterator[Line]:
-        """Yields progress and a summary."""
+    def run(self) -> Generator[Line, None, Line]:
+        """Yields progress, and returns a summary."""
         server, manifest = self._server, self._manifest
         evicted = server.evicted_keys()
         server.call("CONSISTENCY", "LINEARIZABLE")
@@ -152,7 +152,7 @@ class Restoring:
             "event": "restored", "keys": self._keys, "expired": self._expired,
             "libraries": len(manifest.libraries), "damaged": len(self._damaged),
         }  # fmt: skip
-        yield Line(text, data)
+        return Line(text, data)
 
     def _restore_indexes(self) -> None:
         """Replaces indexes that have the same names, as with libraries."""

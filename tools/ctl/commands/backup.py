@@ -191,7 +191,8 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
         _target(options, manifest, name) as server,
         explained("The restore is incomplete. Run it again with --replace"),
     ):
-        yield from Restoring(server, options.directory, manifest, slots, damaged).run()
+        summary = yield from Restoring(server, options.directory, manifest, slots, damaged).run()
+    yield summary
     _report_incomplete("restore", len(damaged), unserved)
 
 

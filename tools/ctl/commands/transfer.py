@@ -105,7 +105,8 @@ def _import_file(
         with explained("Nothing was imported"):
             yield from work.check()
         with explained("The import is incomplete. Run it again with --replace"):
-            yield from work.run()
+            summary = yield from work.run()
+        yield summary
         if (evicted := server.evicted_keys() - before) > 0:
             raise Failure(
                 f"the server has evicted {plural(evicted, 'key')} during the import. To keep all"
@@ -142,7 +143,8 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
             "The server has no complete copy, and its keys do not expire. Empty it with"
             " FLUSHALL before you start again"
         ):
-            yield from work.run()
+            summary = yield from work.run()
+            yield summary
             _require_all(work)
             snapshot.truncate(0)
             following = Following(server, source, backlog, work)

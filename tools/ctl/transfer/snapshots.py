@@ -74,8 +74,8 @@ class Import:
         for note in sorted(notes):
             yield Line(f"note: {note}", {"event": "note", "text": note})
 
-    def run(self) -> Iterator[Line]:
-        """Sends the contents. Yields a line for each key that is refused, and a summary."""
+    def run(self) -> Generator[Line, None, Line]:
+        """Sends the contents. Yields a line for each key that is refused. Returns a summary."""
         reader = RdbReader(self._file, self._server.payload_bytes_max, self._checked)
         for item in reader.items():
             if isinstance(item, Key):
@@ -89,7 +89,7 @@ class Import:
         text = f"imported {self._keys} of {plural(self._total, 'key')}"
         text += f"; function libraries: {self._libraries}" if self._libraries else ""
         text += f"; {self._expired} had expired" if self._expired else ""
-        yield Line(
+        return Line(
             text,
             {
                 "event": "imported", "keys": self._keys, "keys_in_file": self._total,
