@@ -73,15 +73,12 @@ class DeltaLog:
         self._commands: deque[Proposal] = deque(maxlen=commands_max)
         self._epoch = 0
 
-    def note(self, before: ClusterMap, after: ClusterMap, proposal: Proposal) -> None:
-        """Records a command, if it changed the map."""
-        if after.epoch == before.epoch:
-            return
-        assert after.epoch == before.epoch + 1, (before.epoch, after.epoch)
-        if self._epoch != before.epoch:
+    def note(self, from_epoch: int, proposal: Proposal) -> None:
+        """Records a command that has changed the map of `from_epoch`."""
+        if self._epoch != from_epoch:
             self._commands.clear()
         self._commands.append(proposal)
-        self._epoch = after.epoch
+        self._epoch = from_epoch + 1
 
     def note_followed(self, held_epoch: int, delta: Delta) -> None:
         """Records the commands of a delta that was applied to the map of `held_epoch`."""

@@ -32,8 +32,9 @@ _TOKEN_BITS = 63
 
 @frozen
 class Change:
-    before: ClusterMap
-    after: ClusterMap
+    """A command that changed the map. It has no map, because a batch may have 1000 large ones."""
+
+    from_epoch: int
     proposal: Proposal
 
 
@@ -90,8 +91,8 @@ class MapFollower:
         assert self.map is None or self.map.cluster == newer.cluster, newer.cluster
         if newer.epoch > self.epoch:
             for change in changes:
-                if change.before.epoch >= self.epoch:
-                    self._deltas.note(change.before, change.after, change.proposal)
+                if change.from_epoch >= self.epoch:
+                    self._deltas.note(change.from_epoch, change.proposal)
             self.map, self._map_bytes = newer, 0
             self._timeout_s = self._options.map_request_timeout_s
 

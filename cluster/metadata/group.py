@@ -239,7 +239,7 @@ class MetadataGroup:
                 self.map, result = apply_command(before, proposal.identifier, proposal.command)
                 outcomes.append(Outcome(proposal.identifier, result))
                 if self.map.epoch != before.epoch:
-                    changes.append(Change(before, self.map, proposal))
+                    changes.append(Change(before.epoch, proposal))
         self.raft.handle(Applied(last.index), now)
         if changes or not self._is_formed:
             self._is_formed = True

@@ -29,7 +29,8 @@ def logged(first: ClusterMap, *, commands_max: int = 10) -> tuple[ClusterMap, De
     for number, command in enumerate(COMMANDS):
         before = current
         current, _ = apply_command(current, number, command)
-        log.note(before, current, Proposal(number, command))
+        if current.epoch != before.epoch:
+            log.note(before.epoch, Proposal(number, command))
     return current, log
 
 
@@ -95,7 +96,7 @@ def test_no_delta_spans_an_installed_snapshot() -> None:
     ahead = replace(current, epoch=20)
     command = SetSetting("name", "later")
     after, _ = apply_command(ahead, 99, command)
-    log.note(ahead, after, Proposal(99, command))
+    log.note(ahead.epoch, Proposal(99, command))
     assert log.delta_since(19, after) is None
     assert log.delta_since(20, after) is not None
 

@@ -49,7 +49,7 @@ def examples() -> dict[str, Value]:
     first, log = initial_map(initial), DeltaLog()
     proposal = Proposal(7, SetSetting("a", "b"))
     after, _ = apply_command(first, proposal.identifier, proposal.command)
-    log.note(first, after, proposal)
+    log.note(first.epoch, proposal)
     delta = log.delta_since(1, after)
     assert delta is not None
     return {"initial": initial, "proposal": proposal, "map": after, "delta": delta}

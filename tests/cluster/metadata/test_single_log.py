@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Sequence
 from random import Random
 
@@ -16,6 +17,7 @@ from cluster.membership.events import EpochSeen
 from cluster.metadata.commands import ChangeLibraries, Proposal, SetSetting, SetWeight
 from cluster.metadata.deltas import Delta
 from cluster.metadata.initial_map import initial_map
+from cluster.metadata.libraries import command_for, libraries_of
 from cluster.metadata.metadata_log import LogMessage, MetadataLog
 from cluster.metadata.options import MetadataOptions
 from cluster.metadata.records import dropped_record, map_record, recover
@@ -384,6 +386,23 @@ def test_large_entries_cause_a_snapshot_sooner() -> None:
         assert sum(len(record.payload) for record in node.log.records()) < 5 << 20
         assert node.log.status.last_index - node.log.status.first_index < 10
     assert len(node.answers) == 30
+
+
+def test_a_start_does_not_keep_the_map_of_each_entry() -> None:
+    node = Node(voters=1)
+    for request_id in range(1, 51):
+        before = libraries_of(node.log.map)
+        after = {"large": bytes(1_000_000), "small": b"%d" % request_id}
+        node.log.propose(Proposal(request_id, command_for(before, after)), 0.0)
+        node.sync()
+    tracemalloc.start()
+    try:
+        restarted = Node(node.journal)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert restarted.log.map.epoch == 51
+    assert peak_bytes < 16 << 20
 
 
 def test_a_map_follower_does_not_become_a_learner_of_another_cluster() -> None:

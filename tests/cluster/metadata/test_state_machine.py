@@ -53,7 +53,8 @@ def test_random_commands_keep_the_invariants_and_are_deterministic(seed: int) ->
             assert before.partitions.keys() <= current.partitions.keys(), proposal
             assert not current.unassigned_slots() - before.unassigned_slots(), proposal
         log.append(proposal)
-        deltas.note(before, current, proposal)
+        if current.epoch != before.epoch:
+            deltas.note(before.epoch, proposal)
         is_changed = replace(current.published(), epoch=before.epoch) != before.published()
         assert before.epoch + is_changed == current.epoch == result.epoch, proposal
         assert result.is_applied or not is_changed, proposal
