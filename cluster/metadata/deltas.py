@@ -11,13 +11,15 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from cluster.encoding import Number, Value
+from cluster.encoding import Number, Value, encode
 from cluster.errors import ClusterError
 from cluster.metadata.commands import Proposal
 from cluster.metadata.state_machine import apply_command
 from cluster.metadata.values import DIGEST_BYTES, ClusterMap
 
 DELTA_COMMANDS_MAX = 1024
+#: Size of the commands that a node keeps. One with function libraries may have 1 MB.
+DELTA_BYTES_MAX = 4 << 20
 
 
 class DeltaMismatch(ClusterError):
@@ -71,22 +73,28 @@ class DeltaLog:
 
     def __init__(self, *, commands_max: int = DELTA_COMMANDS_MAX) -> None:
         self._commands: deque[Proposal] = deque(maxlen=commands_max)
+        #: The size of each of these commands.
+        self._sizes: deque[int] = deque(maxlen=commands_max)
         self._epoch = 0
 
     def note(self, from_epoch: int, proposal: Proposal) -> None:
         """Records a command that has changed the map of `from_epoch`."""
         if self._epoch != from_epoch:
             self._commands.clear()
+            self._sizes.clear()
         self._commands.append(proposal)
+        self._sizes.append(len(encode(proposal)))
+        while sum(self._sizes) > DELTA_BYTES_MAX:
+            self._commands.popleft()
+            self._sizes.popleft()
         self._epoch = from_epoch + 1
 
     def note_followed(self, held_epoch: int, delta: Delta) -> None:
         """Records the commands of a delta that was applied to the map of `held_epoch`."""
         assert delta.from_epoch <= held_epoch, (delta.from_epoch, held_epoch)
-        if self._epoch != held_epoch:
-            self._commands.clear()
-        self._commands.extend(delta.commands[held_epoch - delta.from_epoch :])
-        self._epoch = max(held_epoch, delta.to_epoch)
+        new = delta.commands[held_epoch - delta.from_epoch :]
+        for epoch, proposal in enumerate(new, held_epoch):
+            self.note(epoch, proposal)
 
     def delta_since(self, known_epoch: int, current: ClusterMap) -> Delta | None:
         """Returns the delta from an epoch to the map; None if its commands were dropped.

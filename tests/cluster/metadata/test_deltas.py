@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cluster.metadata.commands import AddMember, MapCommand, Proposal, SetSetting
+from cluster.metadata.commands import AddMember, ChangeLibraries, MapCommand, Proposal, SetSetting
 from cluster.metadata.deltas import (
     Delta,
     DeltaLog,
@@ -89,6 +89,19 @@ def test_there_is_no_delta_beyond_the_kept_commands() -> None:
     assert log.delta_since(7, current) is None
     assert DeltaLog().delta_since(3, current) is None
     assert log.delta_since(2, replace(current, epoch=9)) is None
+
+
+@pytest.mark.parametrize("is_followed", [False, True])
+def test_few_large_commands_are_kept(is_followed: bool) -> None:
+    log, first = DeltaLog(), first_map(2)
+    proposal = Proposal(1, ChangeLibraries(b"", {"large": bytes(1_000_000)}))
+    for epoch in [*range(1, 10), *range(20, 30)]:
+        if is_followed:
+            log.note_followed(epoch, Delta(epoch, epoch + 1, (proposal,), first.digest()))
+        else:
+            log.note(epoch, proposal)
+    assert log.delta_since(26, replace(first, epoch=30)) is not None
+    assert log.delta_since(25, replace(first, epoch=30)) is None
 
 
 def test_no_delta_spans_an_installed_snapshot() -> None:
