@@ -103,6 +103,8 @@ class LibraryStore:
         self._changing = trio.StrictFIFOLock()
         #: The number of changes that have timed out.
         self._timeouts = 0
+        #: Own libraries whose conflict was logged. A move to the map may be retried for long.
+        self._dropped: set[tuple[str, bytes]] = set()
         #: The libraries of the map, and the settings from which they were read.
         self._shared: Sources = {}
         self._settings: Mapping[str, str] = {}
@@ -245,6 +247,7 @@ class LibraryStore:
                     await self._commit(port, self._with_own)
                     self._own.shared = own
                 await self._save_own({})
+                self._dropped.clear()
 
     def _with_own(self, shared: Sources) -> Sources:
         noun = self._subject.noun
@@ -256,9 +259,11 @@ class LibraryStore:
                     raise CommandError(f"the cluster has another {noun} with this name")
                 shared = self._checked({**shared, name: code})
             except CommandError as failure:
-                logger.warning(
-                    "This node drops its %s %s (%s): %r", noun, name, failure.text, code
-                )
+                if (name, code) not in self._dropped:
+                    self._dropped.add((name, code))
+                    logger.warning(
+                        "This node drops its %s %s (%s): %r", noun, name, failure.text, code
+                    )
         return shared
 
     async def _save_own(self, sources: Sources) -> None:

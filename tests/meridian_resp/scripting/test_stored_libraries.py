@@ -219,6 +219,21 @@ async def test_a_library_that_does_not_fit_with_the_indexes_waits_without_propos
         assert await servers.ask(2, "FCALL f 0") == 1
 
 
+async def test_a_dropped_library_is_logged_once_while_another_waits_for_room(
+    autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The warning has the whole code."""
+    async with sharing_servers() as servers:
+        assert await servers.ask(1, f"FT.CREATE books SCHEMA {'a' * 60_000} TAG") == "OK"
+        assert await servers.ask(1, request("FUNCTION", "LOAD", library_of("a", 1))) == "a"
+        servers[4].cluster.set_map(None)
+        assert await servers.ask(4, request("FUNCTION", "LOAD", library_of("a", 2))) == "a"
+        assert await servers.ask(4, load("1" + " " * 1_000_000)) == "f"
+        servers[4].cluster.set_map(servers.map)
+        await trio.sleep(5)
+    assert caplog.text.count("This node drops its library a") == 1
+
+
 async def test_a_joining_node_with_a_failing_disk_shares_its_libraries_once(
     autojump_clock: Clock,
 ) -> None:
