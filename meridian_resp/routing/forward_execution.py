@@ -68,9 +68,10 @@ _TURN_MAX_S: Final = 0.05
 #: at the end of a tick, so its whole queue would otherwise enter the log at once.
 _CLIENT_TURN_BYTES: Final = 64 << 10
 #: Commands without keys that a forwarded transaction may contain.
-_HARMLESS: Final = frozenset(
-    {"asking", "echo", "ping", "publish", "select", "spublish", "time", "unwatch", "wait"}
-)
+_HARMLESS: Final = frozenset({
+    "asking", "echo", "ping", "publish", "select", "spublish", "time", "unwatch", "wait",
+    "waitaof",
+})  # fmt: skip
 #: Commands that each leader executes for its partition.
 FOR_PARTITIONS: Final = frozenset({"flushall", "flushdb", "keys", "randomkey", "scan"})
 #: The same, but their handlers ask the partitions (search/operations.py).

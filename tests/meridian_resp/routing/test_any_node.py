@@ -171,6 +171,14 @@ async def test_commands_about_the_connection_are_not_forwarded(
     assert await servers.ask(1, f"GET {B}") is None
 
 
+@pytest.mark.parametrize("key", [A, B])
+async def test_waits_in_a_transaction_return_at_once(
+    servers: JoinedServers, autojump_clock: Clock, key: str
+) -> None:
+    reply = await servers.ask(1, "MULTI", f"INCR {key}", "WAIT 9 0", "WAITAOF 1 9 0", "EXEC")
+    assert reply == [1, 0, [0, 0]]
+
+
 async def test_scripts(servers: JoinedServers, autojump_clock: Clock) -> None:
     script = "redis.call('set', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])"
     command = request(
