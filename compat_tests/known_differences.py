@@ -609,6 +609,28 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The limit protects the memory of the server, and the buffer of a socket is not in it.",
     ),
     KnownDifference(
+        "shutdown-abort",
+        "SHUTDOWN ABORT",
+        "cancels a shutdown that waits for replicas",
+        "cancels nothing, and returns an error",
+        "A shutdown begins at once.",
+    ),
+    KnownDifference(
+        "queued-script-on-replica",
+        "EXEC on a read-only replica, with a `#!lua` script that lacks the flag no-writes",
+        "discards the transaction",
+        "runs the other commands, and returns READONLY for the script",
+        "Scripts are checked when they run. Nothing is written in either case.",
+    ),
+    KnownDifference(
+        "cluster-local-answers",
+        "DEBUG OBJECT, and PUBLISH in a transaction, if another node leads the key",
+        "does not forward requests",
+        "DEBUG OBJECT answers `no such key`. PUBLISH reaches all subscribers, but counts those of "
+        "the leader",
+        "DEBUG describes the client's node. The whole transaction runs on the leader.",
+    ),
+    KnownDifference(
         "cluster-flush",
         "FLUSHALL, FLUSHDB on a node of a cluster",
         "delete the keys of the node",
