@@ -81,6 +81,7 @@ def print_lines(lines: Iterable[Line], *, is_json: bool) -> None:
     except (OutputError, KeyboardInterrupt) as error:
         if isinstance(lines, Generator):
             lines.throw(error)
+            lines.close()  # it has caught the error and yielded another line
         raise
     finally:
         if erase:

@@ -15,8 +15,8 @@ import redis
 
 from tests.tools.ctl.test_guards import intercept
 from tests.tools.ctl.transfers import ctl
-from tools.connection import Request
-from tools.ctl.transfer.server import Ticker
+from tools.connection import Connection, Request
+from tools.ctl.transfer.server import Server, Ticker
 
 Capture = pytest.CaptureFixture[str]
 Patch = pytest.MonkeyPatch
@@ -68,6 +68,61 @@ def test_a_repeated_signal_leaves_no_file(
     assert ctl(single, command, tmp_path / "new") == 130
     assert f"interrupted. {NOTHING_WRITTEN[command]}" in capsys.readouterr().err
     assert (os.listdir(tmp_path), unhandled) == ([], [])
+
+
+@pytest.mark.parametrize("command", NOTHING_WRITTEN)
+def test_a_signal_does_not_end_the_cleanup_after_another_failure(
+    command: str, single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    """A closing terminal first makes the output fail, and then sends SIGHUP."""
+    unlink = os.unlink
+
+    def disturbed(path: str) -> None:
+        if path.endswith((".part", ".partial")):
+            signal.raise_signal(signal.SIGHUP)
+        unlink(path)
+
+    def fail(descriptor: int) -> None:
+        name = os.path.basename(os.readlink(f"/proc/self/fd/{descriptor}"))
+        if "manifest" in name or name.endswith(".partial"):
+            raise OSError(5, "Input/output error")
+
+    single.set("key", 1)
+    monkeypatch.setattr(os, "fsync", fail)
+    monkeypatch.setattr(os, "unlink", disturbed)
+    assert ctl(single, command, tmp_path / "new") == 1
+    assert os.listdir(tmp_path) == []
+
+
+def test_an_export_that_is_interrupted_as_it_disconnects_leaves_no_file(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch
+) -> None:
+    close = Connection.close
+
+    def interrupted(connection: Connection) -> None:
+        close(connection)
+        signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr(Connection, "close", interrupted)
+    assert ctl(single, "export", tmp_path / "new") == 130
+    assert os.listdir(tmp_path) == []
+
+
+def test_evicted_keys_are_reported_although_the_summary_is_lost(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch, capsys: Capture
+) -> None:
+    class Failing(io.TextIOWrapper):
+        def write(self, text: str) -> int:
+            if text.startswith("imported"):
+                raise OSError(28, "No space")
+            return len(text)
+
+    assert ctl(single, "export", tmp_path / "saved") == 0
+    counts = iter([0, 3])
+    monkeypatch.setattr(Server, "evicted_keys", lambda _: next(counts))
+    with Failing(open(os.devnull, "wb")) as output, redirect_stdout(output):
+        assert ctl(single, "import", tmp_path / "saved") == 1
+    assert "has evicted 3 keys" in capsys.readouterr().err
 
 
 def test_a_backup_under_nohup_goes_on(

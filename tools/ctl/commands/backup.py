@@ -26,7 +26,7 @@ from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, Value, plural, quoted, size
 from tools.ctl.progress import Pace
-from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, explained
+from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, explained, ignore_end_signals
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -144,6 +144,7 @@ def _new_directory(directory: str) -> Iterator[None]:
         sync_directory(parent)
         yield
     except BaseException:
+        ignore_end_signals()
         with suppress(OSError):
             for name in sorted(os.listdir(directory)):  # the manifest first
                 os.unlink(os.path.join(directory, name))
@@ -192,8 +193,10 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
         explained("The restore is incomplete. Run it again with --replace"),
     ):
         summary = yield from Restoring(server, options.directory, manifest, slots, damaged).run()
-    yield summary
-    _report_incomplete("restore", len(damaged), unserved)
+    try:
+        yield summary
+    finally:  # missing keys matter more than a failed output
+        _report_incomplete("restore", len(damaged), unserved)
 
 
 @contextmanager

@@ -8,7 +8,7 @@ import signal
 import stat
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import TYPE_CHECKING, BinaryIO
 
 from meridian_resp.transfer.psync import Backlog, Source
@@ -19,7 +19,14 @@ from tools.ctl.output import Failure, Line, plural
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.following import Following
 from tools.ctl.transfer.held_expiry import release
-from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, Ticker, explained
+from tools.ctl.transfer.server import (
+    TIMEOUT_S,
+    ClientName,
+    Server,
+    Ticker,
+    explained,
+    ignore_end_signals,
+)
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import (
     PASSWORD_VARIABLE,
@@ -106,13 +113,15 @@ def _import_file(
             yield from work.check()
         with explained("The import is incomplete. Run it again with --replace"):
             summary = yield from work.run()
-        yield summary
-        if (evicted := server.evicted_keys() - before) > 0:
-            raise Failure(
-                f"the server has evicted {plural(evicted, 'key')} during the import. To keep all"
-                " keys, raise maxmemory and import again with --replace"
-            )
-    _require_all(work)
+        try:
+            yield summary
+        finally:  # missing keys matter more than a failed output
+            if (evicted := server.evicted_keys() - before) > 0:
+                raise Failure(
+                    f"the server has evicted {plural(evicted, 'key')} during the import. To keep"
+                    " all keys, raise maxmemory and import again with --replace"
+                )
+            _require_all(work)
 
 
 def _import_from_redis(options: argparse.Namespace) -> Iterator[Line]:
@@ -175,14 +184,15 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     path = os.path.realpath(options.file)
     _require_free(options, path)
     directory, name = os.path.split(path)
-    with explained("No file was written"), _server(options) as server:
-        descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
-        with _removed_after_failure(temporary):
+    with explained("No file was written"), ExitStack() as cleanup:
+        with _server(options) as server:
+            descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
+            cleanup.enter_context(_removed_after_failure(temporary))
             with open(descriptor, "w+b") as file:
                 summary = yield from export(server, file, allows_changing=options.allow_changing)
                 file.flush()
                 os.fsync(descriptor)
-            _require_free(options, path)  # Redis or another export may have created it
+        _require_free(options, path)  # Redis or another export may have created it
     with (
         explained(f"{options.file} is either unchanged or complete. Run the export again"),
         _removed_after_failure(temporary),
@@ -197,6 +207,7 @@ def _removed_after_failure(path: str) -> Iterator[None]:
     try:
         yield
     except BaseException:
+        ignore_end_signals()
         with suppress(OSError):  # the file may not exist; keep the original error
             os.unlink(path)
         raise

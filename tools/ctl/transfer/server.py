@@ -224,11 +224,18 @@ def explained(consequence: str) -> Iterator[None]:
             signal.signal(number, handler)
 
 
+def ignore_end_signals() -> None:
+    """Lets a cleanup finish. Must be called inside `explained`, which restores the handlers.
+
+    A closing terminal, `timeout` and systemd may send several signals.
+    """
+    for number in _END_SIGNALS:
+        signal.signal(number, lambda *_: None)
+
+
 def _interrupt(number: int, frame: FrameType | None) -> None:
     """Uses the handler of Ctrl-C, because that of Trio waits for a safe point."""
-    # A closing terminal, `timeout` and systemd may send two signals. The cleanup must go on.
-    for later in _END_SIGNALS:
-        signal.signal(later, lambda *_: None)
+    ignore_end_signals()
     handler = signal.getsignal(signal.SIGINT)
     (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
