@@ -103,8 +103,6 @@ class LibraryStore:
         self._changing = trio.StrictFIFOLock()
         #: The number of changes that have timed out.
         self._timeouts = 0
-        #: Own libraries whose conflict was logged. A move to the map may be retried for long.
-        self._dropped: set[tuple[str, bytes]] = set()
         #: The libraries of the map, and the settings from which they were read.
         self._shared: Sources = {}
         self._settings: Mapping[str, str] = {}
@@ -244,12 +242,18 @@ class LibraryStore:
             own = self._own.entries
             if own and port.map() is not None:
                 if self._own.is_unshared:
-                    await self._commit(port, self._with_own)
+                    noun, dropped = self._subject.noun, dict[str, str]()
+                    await self._commit(port, lambda shared: self._with_own(shared, dropped))
+                    for name, reason in dropped.items():
+                        logger.warning(
+                            "This node drops its %s %s (%s): %r", noun, name, reason, own[name]
+                        )
                     self._own.shared = own
                 await self._save_own({})
-                self._dropped.clear()
 
-    def _with_own(self, shared: Sources) -> Sources:
+    def _with_own(self, shared: Sources, dropped: dict[str, str]) -> Sources:
+        """Sets `dropped` to the own libraries that cannot be added, with the reasons."""
+        dropped.clear()
         noun = self._subject.noun
         for name, code in self._own.entries.items():
             if shared.get(name) == code:
@@ -259,11 +263,7 @@ class LibraryStore:
                     raise CommandError(f"the cluster has another {noun} with this name")
                 shared = self._checked({**shared, name: code})
             except CommandError as failure:
-                if (name, code) not in self._dropped:
-                    self._dropped.add((name, code))
-                    logger.warning(
-                        "This node drops its %s %s (%s): %r", noun, name, failure.text, code
-                    )
+                dropped[name] = failure.text
         return shared
 
     async def _save_own(self, sources: Sources) -> None:

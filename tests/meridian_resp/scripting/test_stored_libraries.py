@@ -219,7 +219,7 @@ async def test_a_library_that_does_not_fit_with_the_indexes_waits_without_propos
         assert await servers.ask(2, "FCALL f 0") == 1
 
 
-async def test_a_dropped_library_is_logged_once_while_another_waits_for_room(
+async def test_a_dropped_library_is_logged_once_and_only_when_it_is_dropped(
     autojump_clock: Clock, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The warning has the whole code."""
@@ -230,6 +230,9 @@ async def test_a_dropped_library_is_logged_once_while_another_waits_for_room(
         assert await servers.ask(4, request("FUNCTION", "LOAD", library_of("a", 2))) == "a"
         assert await servers.ask(4, load("1" + " " * 1_000_000)) == "f"
         servers[4].cluster.set_map(servers.map)
+        await trio.sleep(5)
+        assert "This node drops" not in caplog.text
+        assert await servers.ask(1, "FT.DROPINDEX books") == "OK"
         await trio.sleep(5)
     assert caplog.text.count("This node drops its library a") == 1
 
