@@ -120,8 +120,8 @@ def script_flags(context: Context, spec: CommandSpec, given: list[bytes]) -> Scr
         return ScriptFlag(0)
     server, script = context.server, split_level(given)[1][1]
     if spec.name.startswith("fcall"):
-        return server.functions.flags(script) or ScriptFlag(0)
-    return server.scripts.flags(script, is_digest="sha" in spec.name) or ScriptFlag(0)
+        return server.functions.flags(script)
+    return server.scripts.flags(script, is_digest="sha" in spec.name)
 
 
 def _may_script_get_oom(context: Context, spec: CommandSpec, given: list[bytes]) -> bool:

@@ -27,6 +27,7 @@ from meridian_resp.scripting.catalog import Catalog, Function, Sources, library_
 from meridian_resp.scripting.library_store import FUNCTIONS, LibraryStore
 from meridian_resp.scripting.scripts import FLAGS, NEGATIVE_KEYS, TOO_MANY_KEYS, Script, Scripts
 from meridian_resp.session.outcomes import Later
+from meridian_resp.session.script_port import ScriptFlag
 from meridian_resp.transfer.payloads import write_libraries
 
 if TYPE_CHECKING:
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.glob import Matcher
     from meridian_resp.session.context import Context
     from meridian_resp.session.outcomes import Outcome
-    from meridian_resp.session.script_port import ScriptFlag
 
 
 class FunctionLibraries:
@@ -69,9 +69,9 @@ class FunctionLibraries:
         function = self._find(name)
         return frozenset() if function is None else self._scripts.whole_kinds_of(function)
 
-    def flags(self, name: bytes) -> ScriptFlag | None:
+    def flags(self, name: bytes) -> ScriptFlag:
         function = self._find(name)
-        return None if function is None else function.flags
+        return function.flags if function and function.flags else ScriptFlag(0)
 
     def _find(self, name: bytes) -> Script | None:
         try:

@@ -231,12 +231,12 @@ class Scripts:
             script.whole_kinds = kinds_needed_whole(script.source, self._context.commands)
         return script.whole_kinds
 
-    def flags(self, given: bytes, *, is_digest: bool) -> ScriptFlag | None:
+    def flags(self, given: bytes, *, is_digest: bool) -> ScriptFlag:
         source = self.source(given) if is_digest else given
         try:
-            return flags_of(source or b"")
+            return flags_of(source or b"") or ScriptFlag(0)
         except CommandError:
-            return None
+            return ScriptFlag(0)
 
     def has(self, digest: bytes) -> bool:
         return digest.decode("latin-1").lower() in self._scripts

@@ -249,7 +249,7 @@ class Conditions:
             return False
         if not (self._pause_writes_only or session.is_replica):
             return True
-        commands = session.queue or () if spec.name == "exec" else [(spec, arguments)]
+        commands = (session.queue or ()) if spec.name == "exec" else [(spec, arguments)]
         return any(
             one.flags & WRITING and ScriptFlag.NO_WRITES not in script_flags(context, one, given)
             for one, given in commands

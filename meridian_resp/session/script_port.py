@@ -49,8 +49,8 @@ class ScriptPort(Protocol):
     def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
         """Returns the kinds of collections that a script loads; none if it cannot run."""
 
-    def flags(self, given: bytes, *, is_digest: bool) -> ScriptFlag | None:
-        """Returns None if the script is unknown, or has no valid `#!lua` line."""
+    def flags(self, given: bytes, *, is_digest: bool) -> ScriptFlag:
+        """Returns no flags if the script is unknown, or has no valid `#!lua` line."""
 
     def has(self, digest: bytes) -> bool:
         """Returns whether a script is stored."""
@@ -80,8 +80,8 @@ class FunctionPort(Protocol):
     def whole_kinds(self, name: bytes) -> frozenset[int]:
         """Returns the kinds of collections that a function loads; none if it cannot run."""
 
-    def flags(self, name: bytes) -> ScriptFlag | None:
-        """Returns None if the function is unknown."""
+    def flags(self, name: bytes) -> ScriptFlag:
+        """Returns no flags if the function is unknown."""
 
     def load(self, code: bytes, *, may_replace: bool) -> Outcome:
         """Stores a library; the reply is its name."""
