@@ -102,7 +102,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "allocated bytes, which maxmemory limits",
         "the resident size of the process if maxmemory is 0, otherwise the size of the cached "
         "keys and values. So it drops when a limit is set",
-        "Dashboards show its ratio to maxmemory. used_memory_rss is always the resident size.",
+        "Dashboards divide it by maxmemory, so it counts what that limit counts. "
+        "used_memory_rss is always the resident size.",
     ),
     KnownDifference(
         "latency-events",
@@ -589,8 +590,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "changes where dumps are written",
         "`can't set immutable config`",
         "The log and the tables are open in that directory. All other parameters that both "
-        "servers have, and that Redis changes at run time, can be changed, except for the next "
-        "row.",
+        "servers have, and that Redis changes at run time, can be changed, except for those in "
+        "the next row.",
     ),
     KnownDifference(
         "refused-settings",

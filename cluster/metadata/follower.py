@@ -32,7 +32,7 @@ _TOKEN_BITS = 63
 
 @frozen
 class Change:
-    """A command that changed the map. It has no map, because a batch may have 1000 large ones."""
+    """A command that changed the map. It holds no map, or a batch would keep 1000 maps."""
 
     from_epoch: int
     proposal: Proposal

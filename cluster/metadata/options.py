@@ -27,7 +27,7 @@ class MetadataOptions:
             journal has all entries since the snapshot, and must fit in `unsaved_bytes_max`.
         kept_entries: entries that stay in the log after a snapshot, for lagging members. Those
             before the previous snapshot never stay.
-        kept_changes: commands kept for deltas; a node that lags more gets the whole map.
+        kept_changes: commands kept for deltas, up to 4 MB; a node that lags more gets the map.
         proposals_max: pending proposals of this node; further ones are refused.
         proposal_deadline_s: after this long the outcome of a proposal is reported as unknown.
         proposal_retry_s: an unanswered proposal goes to the next node after this long.

@@ -404,7 +404,7 @@ class Gathering:
     def _is_majority(self, copies: int, number: int) -> bool:
         """Whether `copies` are a majority of the voters in the map, and of the wanted ones.
 
-        The former lag behind a split or a move.
+        The voters in the map lag behind a split or a move.
         """
         current = self._replicas.map
         partition = self._partitions.get(number)
