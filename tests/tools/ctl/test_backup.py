@@ -560,7 +560,8 @@ def test_a_block_that_is_damaged_in_transit_is_fetched_again(
     class Damaging(Connection):
         def pipeline(self, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
             for answer in super().pipeline(requests):
-                if isinstance(answer, list) and not damaged:
+                # Blocks before the one with the key may be empty.
+                if isinstance(answer, list) and not damaged and b"intact" in as_bytes(answer[2]):
                     damaged.append(block := as_bytes(answer[2]))
                     answer[2] = block.replace(b"intact", b"broken")
                 yield answer
