@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import redirect_stdout
@@ -13,9 +14,12 @@ from typing import Any
 import pytest
 import redis
 
+from storage.keys import metadata_key
+from tests.tools.ctl.commands.test_wal import add_segments
 from tests.tools.ctl.test_guards import intercept
 from tests.tools.ctl.transfers import ctl
 from tools.connection import Connection, Request
+from tools.ctl.__main__ import main
 from tools.ctl.transfer.server import Server, Ticker
 
 Capture = pytest.CaptureFixture[str]
@@ -92,6 +96,25 @@ def test_a_signal_does_not_end_the_cleanup_after_another_failure(
     monkeypatch.setattr(os, "unlink", disturbed)
     assert ctl(single, command, tmp_path / "new") == 1
     assert os.listdir(tmp_path) == []
+
+
+def test_a_repeated_signal_leaves_no_unfinished_recovery(
+    tmp_path: Path, unhandled: list[int], monkeypatch: Patch, capsys: Capture
+) -> None:
+    remove = shutil.rmtree
+
+    def disturbed(path: str) -> None:
+        signal.raise_signal(signal.SIGTERM)
+        remove(path)
+
+    add_segments(tmp_path / "data", 1, key=metadata_key(0, b"a"))
+    monkeypatch.setattr(
+        "tools.ctl.commands.wal.roll_forward", lambda *_: signal.raise_signal(signal.SIGTERM)
+    )
+    monkeypatch.setattr(shutil, "rmtree", disturbed)
+    assert main(["wal", "restore", str(tmp_path / "new"), "--log", str(tmp_path / "data")]) == 130
+    assert "interrupted. Nothing was restored" in capsys.readouterr().err
+    assert (os.listdir(tmp_path), unhandled) == (["data"], [])
 
 
 def test_an_export_that_is_interrupted_as_it_disconnects_leaves_no_file(

@@ -37,7 +37,7 @@ from tools.ctl.commands.verify import check
 from tools.ctl.data_files import open_directory, open_file
 from tools.ctl.entries import describe_put, time_text
 from tools.ctl.output import Failure, Line, Value
-from tools.ctl.transfer.server import explained
+from tools.ctl.transfer.server import explained, ignore_end_signals
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -159,13 +159,14 @@ def _change_line(batch: LoggedBatch) -> Line:
 
 def run_restore(options: argparse.Namespace) -> Iterator[Line]:
     """The new directory gets its name only when it is complete and fsynced."""
-    with ExitStack() as renaming, explained("Nothing was restored"), ExitStack() as stack:
+    directory = os.path.normpath(options.directory)
+    with explained("Nothing was restored"), ExitStack() as stack:
         logs = [open_directory(path) for path in options.log]
         for path, files in zip(options.log, logs, strict=True):
             if not any(name.endswith(".wal") or is_archived(name) for name in files.names()):
                 note = f"there are no log segments in {path}"  # no error: an archive begins empty
                 yield Line(f"note: {note}", {"event": "note", "text": note})
-        target = renaming.enter_context(_unfinished(os.path.normpath(options.directory)))
+        target = stack.enter_context(_unfinished(directory))
         base: OsFileSystem | BackedUp | None = None
         checks: list[Callable[[LoggedBatch], None]] = [_refuse_repair]
         if options.copy is not None and is_backup(options.copy):
@@ -182,6 +183,14 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
             yield Line(text, {"segment": number, "last_ms": time_ms}, is_progress=True)
         if isinstance(base, OsFileSystem):  # its tables were copied without a check
             yield from _require_intact(target, "the copy is intact, but the result is damaged")
+    with (
+        explained(f"If {directory} exists, it may not be durable. Remove it and start again"),
+        _removed_after_failure(target),
+    ):
+        target.unlink(UNFINISHED)
+        target.sync_dir()
+        os.rename(target.directory, directory)
+        sync_directory(os.path.dirname(target.directory))
     yield Line(
         f"restored {options.directory}; its last write was at {time_text(time_ms)}\n"
         "A server that starts on it needs a new, empty wal-archive-dir.",
@@ -218,7 +227,7 @@ def _require_intact(files: OsFileSystem, subject: str) -> Iterator[Line]:
 
 @contextmanager
 def _unfinished(directory: str) -> Iterator[OsFileSystem]:
-    """Creates a directory under another name. Renames it at the end, or removes it.
+    """Creates a directory under another name, and removes it after a failure.
 
     A killed run leaves files that look consistent, so a marker keeps servers from using them.
     """
@@ -228,16 +237,18 @@ def _unfinished(directory: str) -> Iterator[OsFileSystem]:
     if os.path.lexists(path):
         raise Failure(f"{path} exists; remove it if no other recovery is running")
     files = OsFileSystem(path)
-    try:
+    with _removed_after_failure(files):
         files.create(UNFINISHED).close()
         files.sync_dir()
         yield files
-        files.unlink(UNFINISHED)
-        files.sync_dir()
-        with explained(f"If {directory} exists, it may not be durable. Remove it and start again"):
-            os.rename(path, directory)
-            sync_directory(os.path.dirname(files.directory))
+
+
+@contextmanager
+def _removed_after_failure(files: OsFileSystem) -> Iterator[None]:
+    try:
+        yield
     except BaseException:
+        ignore_end_signals()
         with suppress(OSError):
             _remove_unfinished(files)
         raise
