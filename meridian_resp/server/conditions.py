@@ -27,9 +27,9 @@ _FINE_THRESHOLD_USEC: Final = 2000
 _NOT_PAUSED: Final = frozenset({"client", "auth", "hello", "quit", "reset", "ping"})
 
 
-def has_writes(session: Session) -> bool:
+def has_writes(context: Context, session: Session) -> bool:
     """Returns whether a session's transaction has a queued command that may write."""
-    return any(spec.flags & WRITING for spec, _ in session.queue or ())
+    return any(_may_write(context, spec, given) for spec, given in session.queue or ())
 
 
 def needs_map(spec: CommandSpec) -> bool:
@@ -43,6 +43,11 @@ def needs_memory(session: Session, spec: CommandSpec) -> bool:
     if spec.name == "exec":
         return any(Flag.DENYOOM in queued.flags for queued, _ in session.queue or ())
     return Flag.DENYOOM in spec.flags
+
+
+def _may_write(context: Context, spec: CommandSpec, given: list[bytes]) -> bool:
+    is_writing = bool(spec.flags & WRITING)
+    return is_writing and ScriptFlag.NO_WRITES not in script_flags(context, spec, given)
 
 
 def _runs_while_loading(spec: CommandSpec) -> bool:
@@ -249,11 +254,9 @@ class Conditions:
             return False
         if not (self._pause_writes_only or session.is_replica):
             return True
-        commands = (session.queue or ()) if spec.name == "exec" else [(spec, arguments)]
-        return any(
-            one.flags & WRITING and ScriptFlag.NO_WRITES not in script_flags(context, one, given)
-            for one, given in commands
-        )
+        if spec.name == "exec":
+            return has_writes(context, session)
+        return _may_write(context, spec, arguments)
 
     def _derive(self) -> None:
         self.has_role_checks = self.lacks_replicas or self._is_replica

@@ -428,7 +428,9 @@ class Dispatcher:
             raise MustWait
         if self._conditions.is_out_of_memory and self._lacks_memory(session, spec, arguments):
             return self._refuse(session, runnable, errors.OUT_OF_MEMORY)
-        would_write = runnable.is_write or (spec.name == "exec" and has_writes(session))
+        would_write = runnable.is_write or (
+            spec.name == "exec" and has_writes(self._context, session)
+        )
         is_probe = spec.name == "ping" and self._conditions.refusal is not None
         needs_log = would_write or (is_probe and self._context.server.redis_replicas.has_successor)
         if needs_log and (text := self.write_refusal(session, spec, arguments)):

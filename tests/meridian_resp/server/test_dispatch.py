@@ -233,6 +233,15 @@ def test_refused_writes() -> None:
     assert server.ask(client, "SET a 4", "GET a") == b"+OK\r\n$1\r\n4\r\n"
 
 
+@pytest.mark.parametrize(("flags", "start"), [("no-writes", b"*1\r\n:7"), ("", b"-EXECABORT")])
+def test_a_transaction_with_a_script_while_writes_are_refused(flags: str, start: bytes) -> None:
+    server, client = server_and_client()
+    server.node.engine.store.refusal = "No space left on device"
+    script = request("EVAL", f"#!lua flags={flags}\nreturn 7", 0)
+    assert server.ask(client, "MULTI", script).endswith(b"+QUEUED\r\n")
+    assert server.ask(client, "EXEC").startswith(start)
+
+
 @pytest.mark.parametrize("write", ["RPUSH a", "SADD a", "HSET a field", "ZADD a 1"])
 def test_no_write_goes_to_an_expired_value_when_a_refusal_begins(write: str) -> None:
     """The log still takes appends, but the expired value is no longer deleted first."""
