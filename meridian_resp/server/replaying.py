@@ -169,7 +169,7 @@ class Replaying:
 
     async def apply(self, units: Iterator[Unit], history: str) -> None:
         """Applies the units after the stored position, which belong to the stream `history`."""
-        await self._run(self._apply(units, history))
+        await self._run(self._apply(units, history), obeys_pause=True)
 
     def _apply(self, units: Iterator[Unit], history: str) -> Steps[None]:
         numbered, session = self._keyspace.numbered, self._session
@@ -280,25 +280,30 @@ class Replaying:
         finally:
             is_waiting = False
 
-    async def _run(self, steps: Steps[None], *, is_observed: bool = True) -> None:
+    async def _run(
+        self, steps: Steps[None], *, is_observed: bool = True, obeys_pause: bool = False
+    ) -> None:
         """Runs each slice in a tick."""
         try:
             while True:
-                await self._wait_for_turn()
+                await self._wait_for_turn(obeys_pause)
                 if not self._tick(steps, is_observed):
                     return
         finally:
             steps.close()
 
-    async def _wait_for_turn(self) -> None:
-        """Follows CLIENT PAUSE and the back-pressure of the engine, as clients do."""
+    async def _wait_for_turn(self, obeys_pause: bool) -> None:
+        """Follows CLIENT PAUSE and the back-pressure of the engine, as clients do.
+
+        A snapshot ignores the pause, or clients would get LOADING until its end.
+        """
         if delay_s := self._engine.delay_s():
             await trio.sleep(delay_s)
         until_s = self._monotonic() + self._context.settings.repl_timeout_s
         while True:
             await trio.lowlevel.checkpoint()  # must come last, so that no tick follows a promotion
             refusal = self._engine.refusal
-            if refusal is None and not self._conditions.is_paused:
+            if refusal is None and not (obeys_pause and self._conditions.is_paused):
                 return
             if refusal is not None and self._monotonic() > until_s:
                 raise CannotApply(f"cannot write to the log: {refusal}", is_storage=True)

@@ -144,6 +144,20 @@ def test_a_snapshot_that_cannot_be_loaded_changes_nothing(
     assert scripted.keys() == [b"old"] and reason in scripted.replica.output.read_text()
 
 
+def test_a_pause_delays_the_commands_of_a_primary_but_not_its_snapshot(scripted: Scripted) -> None:
+    scripted.attach(string(b"old"))
+    scripted.reader.do("CLIENT", "PAUSE", 999_000, "WRITE")
+    try:
+        scripted.attach(string(b"new"))
+        scripted.send("SET later v")
+        wait_for(scripted.reader, "slave_read_repl_offset", str(scripted.offset))
+        assert scripted.keys() == [b"new"]
+    finally:
+        scripted.reader.do("CLIENT", "UNPAUSE")
+    scripted.wait_acknowledged()
+    assert scripted.keys() == [b"later", b"new"]
+
+
 def test_a_promotion_during_a_load_leaves_the_old_data(scripted: Scripted) -> None:
     scripted.attach(string(b"old"))
     scripted.reader.do("REPLICAOF", "localhost", scripted.address[1])
@@ -238,12 +252,9 @@ def test_a_write_that_the_disk_refuses_is_not_acknowledged(scripted: Scripted) -
 
 def test_a_snapshot_is_not_acknowledged_before_it_is_loaded(scripted: Scripted) -> None:
     scripted.attach()
-    scripted.reader.do("CLIENT", "PAUSE", 999_000, "WRITE")
     scripted.accept()
-    scripted.send_file(rdb_file(string(b"new")))
-    first = scripted.peer.recv(999)
-    scripted.reader.do("CLIENT", "UNPAUSE")
-    assert first.startswith(bulks([b"REPLCONF", b"ACK", b"0"]))
+    scripted.send_file(rdb_file(*[string(b"%d" % number) for number in range(20_000)]))
+    assert scripted.peer.recv(999).startswith(bulks([b"REPLCONF", b"ACK", b"0"]))
     scripted.wait_acknowledged()
 
 
