@@ -132,9 +132,12 @@ class FlushedSegments:
             if kind is FileKind.SEGMENT and number < first:
                 found.append((number, name))
         found.sort()
-        left = self._backlog.bytes_max
-        while found and left >= (size := self._trim(found[-1][1], ends.get(found[-1][0]))):
-            left -= size
+        left, size_min = self._backlog.bytes_max, self._backlog.segment_bytes_min
+        while found:
+            number, name = found[-1]
+            left -= max(size_min, self._trim(name, ends.get(number)))
+            if left < 0:
+                break
             del found[-1]
         return [name for _, name in found]
 

@@ -47,6 +47,8 @@ _PART_BYTES: Final = 1 << 15
 _PARTS_MAX: Final = 2
 #: Limit on the log that `hold` keeps, so that a slow snapshot transfer cannot fill the disk.
 _HELD_BYTES_MAX: Final = 4 << 30
+#: Limits the number of segments. Each one takes memory, and time at each flush and start.
+_SEGMENT_BYTES_MIN: Final = 1 << 18
 
 _unpack = HEADER.unpack_from
 
@@ -99,6 +101,11 @@ class Backlog:
             held += 2 * self._store.options.segment_bytes  # files are larger than their records
         kept = self._store.options.replication_backlog_bytes
         return max(held, kept if self.yields_to_bytes is None else min(kept, self.yields_to_bytes))
+
+    @property
+    def segment_bytes_min(self) -> int:
+        """A shorter segment counts as this much of `bytes_max`, except during a `hold`."""
+        return 0 if self._holds else min(_SEGMENT_BYTES_MIN, self._store.options.segment_bytes)
 
     @contextmanager
     def hold(self) -> Iterator[None]:

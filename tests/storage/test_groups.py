@@ -155,6 +155,24 @@ async def test_segments_in_the_backlog_take_what_they_contain() -> None:
     assert len(engine.groups.read_tail({log: 1}, 1 << 20)) == 1
 
 
+async def test_the_backlog_has_a_limited_number_of_short_segments() -> None:
+    """Each BGSAVE ends a segment. A snapshot transfer keeps all that it needs."""
+    engine = open_engine(CrashableFileSystem(), segment_bytes=2 << 20)
+    engine.groups.create({5: GroupState()})
+    log = engine.groups.logs[5]
+    with engine.groups.backlog.hold():
+        for _ in range(20):
+            append(engine, 5, b"")
+            engine.groups.apply(log, log.last)
+            await seal(engine)
+            await engine.background_step()
+        assert log.start == 0
+    await engine.background_step()
+    assert log.start == 16
+    assert not engine.store.files.exists("segment_0000000016.wal")
+    assert len(engine.groups.read_tail({log: 17}, 1 << 20)) == 1
+
+
 async def test_a_damaged_backlog_ends_before_the_damage() -> None:
     files = CrashableFileSystem()
     engine = open_engine(files)
