@@ -52,7 +52,8 @@ class LateReplies:
 
     def choose_client(self) -> None:
         """Picks the client to sample. Must be called before the tick's replies are held back."""
-        clients = [session for session in self._output.dirty if session.replies.ready]
+        # The pending reply of SYNC is never settled.
+        clients = [one for one in self._output.dirty if one.replies.ready and not one.is_replica]
         self._turn += bool(clients)
         self._sampled = clients[self._turn % len(clients)] if clients else None
 

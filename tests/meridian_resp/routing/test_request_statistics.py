@@ -51,3 +51,14 @@ async def test_missing_quorum_counts_as_an_error_at_the_node_of_the_client(
     assert servers[1].node.statistics().errors_by_code == {"NOQUORUM": 2}
     assert servers[2].node.statistics().errors_by_code == {}
     assert increments(servers, 1).errors == 2
+
+
+async def test_requests_are_timed_after_many_snapshots(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """The pending reply of SYNC is never settled, so a sample of it would stay forever."""
+    for _ in range(40):
+        servers.connect(1).send("SYNC")
+        await servers.settle()
+    await servers.ask(1, f"INCR {OWN}")
+    assert sum(increments(servers, 1).duration_buckets) == 1
