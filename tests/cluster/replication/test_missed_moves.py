@@ -335,3 +335,17 @@ def test_an_outdated_log_is_not_elected_after_the_restored_nodes_have_left() -> 
     script.maps.do_duties({})
     assert not script.run_ticks(until=lambda: script.leads("B"))
     script.heal_with(b"new")
+
+
+def test_an_entry_that_arrives_with_the_map_of_a_restore_keeps_its_index() -> None:
+    """C stops following, but appends the entry. As a leader, it must not overwrite it."""
+    script = MissedMove("ABC")
+    backups = {"B": script.back_up("B")}
+    script.run_ticks(seconds=0.05)
+    script.send("A", "SET", b"k", b"new")
+    script.deliver("A", "")
+    script.restore(backups)
+    script.deliver("C", "A")
+    assert script.group("C").follows is None
+    assert script.group("C").next == script.group("A").next
+    script.heal_with(b"new")
