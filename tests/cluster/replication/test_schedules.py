@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from cluster.raft import Role
 from cluster.replication.messages import (
     LaterTerm,
+    LogTail,
     Match,
     Probe,
     Release,
@@ -509,3 +510,28 @@ def test_an_entry_that_arrives_with_the_end_of_its_leadership_keeps_its_index(ca
     }[cause]
     script.inject("AB", message)
     assert script.group("B").next == script.group("A").next
+
+
+def test_a_follower_applies_the_last_write_after_a_quick_catch_up() -> None:
+    """The catch-up ends while an older commit index still waits for a message to C."""
+    script = Script()
+    script.elect("A")
+    script.run_ticks(seconds=0.2)
+    script.cut("BA")
+    for value in (b"1", b"2"):
+        script.send("A", "SET", b"k", value, need=3)
+        script.deliver("A", "")
+        script.deliver("B", "A")
+    script.disks["C"].is_full = True
+    script.deliver("C", "A")
+    script.disks["C"].is_full = False
+    script.cut("CA")
+    script.processes["A"].receive("B", 1, script.now)
+    script.deliver("A", "")  # commits the first write
+    script.stalled.clear()
+    script.deliver("A", "CB")  # probes C, and commits the second write
+    script.deliver("C", "A")
+    script.deliver("A", "C")
+    assert script.unread("AC", LogTail)
+    script.run_ticks(seconds=1)
+    assert script.values() == [{b"k": b"2"}] * 3
