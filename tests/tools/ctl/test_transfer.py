@@ -20,10 +20,12 @@ from typing import Any
 import pytest
 import redis
 
+from compat_tests.ports import free_port
 from compat_tests.servers import redis_program
 from meridian_resp.transfer.psync import Backlog, LinkError, Source
 from meridian_resp.transfer.rdb import Key, RdbReader
 from tests.harness.cluster_processes import ClusterProcess, wait_until
+from tests.harness.server_process import running
 from tests.meridian_resp.transfer.test_payloads import NEWER_STREAM, PRODUCERS
 from tests.tools.ctl.test_rdb_files import file_of
 from tests.tools.ctl.transfers import (
@@ -38,7 +40,7 @@ from tests.tools.ctl.transfers import (
     started_redis,
     url_of,
 )
-from tools.connection import Connection, Request
+from tools.connection import Connection, Request, parse_info
 from tools.ctl.output import Failure, Line
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.held_expiry import held, with_held_expiry
@@ -464,6 +466,39 @@ def test_following_under_writes(old: redis.Redis, new: redis.Redis) -> None:
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0, process.stderr.read()
     assert contents(new, databases) == contents(old, databases)
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_an_import_is_fsynced_when_it_ends(
+    old: redis.Redis, tmp_path: Path, is_cluster: bool
+) -> None:
+    """The user may delete the data of Redis as soon as the import has succeeded."""
+
+    def is_durable(key: str) -> bool:
+        """Records of commit indexes need no fsync. They are much shorter than the key."""
+        information = parse_info(new.info("persistence").decode())
+        is_fsynced = int(information["meridian_wal_unsynced_bytes"]) < len(key)
+        return is_fsynced and new.pexpiretime(key) == FUTURE_MS
+
+    followed, postponed, saved = (letter * 400 for letter in "fps")
+    options = ["--appendfsync", "no"]
+    if is_cluster:
+        options += "--cluster-enabled", "yes", "--cluster-bootstrap", "yes"
+        options += "--gossip-port", str(free_port())
+    with running(tmp_path / "new", *options) as server, client_of(server.port) as new:
+        with following(old, new) as process:
+            wait_following(process)
+            old.set(followed, 1, pxat=FUTURE_MS)
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 0
+        assert is_durable(followed)
+        new.set(postponed, 1, pxat=held(FUTURE_MS))
+        assert ctl(new, "import", "--restore-expiry") == 0
+        assert is_durable(postponed)
+        old.set(saved, 1, pxat=FUTURE_MS)
+        old.save()
+        assert ctl(new, "import", "--replace", tmp_path / "dump.rdb") == 0
+        assert is_durable(saved)
 
 
 def test_a_key_does_not_expire_before_its_extension_arrives(

@@ -86,11 +86,11 @@ def add(commands: Commands) -> None:
 
 
 def run_import(options: argparse.Namespace) -> Iterator[Line]:
-    """The exit code is 0 only if all keys and libraries were imported."""
+    """The exit code is 0 only if all keys and libraries were imported and fsynced."""
     if options.backlog_max < 1:
         raise Failure("--backlog-max must be at least 1", 2)
     if options.restore_expiry:
-        with _server(options) as server:
+        with _server(options) as server, server.durable_writes():
             server.require_no_rival()
             yield from release(server)
     elif "://" in options.source:
@@ -157,7 +157,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
             _require_all(work)
             snapshot.truncate(0)
             following = Following(server, source, backlog, work)
-            with _stop_request() as must_stop:
+            with _stop_request() as must_stop, server.durable_writes():
                 text = (
                     "following Redis. To switch, stop the programs that write, then press Ctrl-C"
                 )
@@ -168,7 +168,8 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
             f"{following.interruption}. The server has the data of Redis as of offset"
             f" {backlog.applied}; any later writes are missing"
         )
-        with explained(f"Following had already failed: {loss}. {advice}" if loss else advice):
+        consequence = f"Following had already failed: {loss}. {advice}" if loss else advice
+        with explained(consequence), server.durable_writes():
             yield from release(server)
         if loss:
             raise Failure(loss)

@@ -121,6 +121,18 @@ class Server:
         """Like `call`, for a section of INFO."""
         return parse_info(as_bytes(self.call("INFO", section)).decode("utf-8", "replace"))
 
+    @contextmanager
+    def durable_writes(self) -> Iterator[None]:
+        """The writes of the block are fsynced when it ends without an error.
+
+        A single server needs only one fsync, because a power failure would end the connection.
+        In a cluster, other nodes may lose power unnoticed, so each write waits for its fsync.
+        """
+        if self.is_cluster:
+            self.call("CONSISTENCY", "LINEARIZABLE")
+        yield
+        self.call("CONSISTENCY", "LINEARIZABLE", "PING")
+
     def keep_alive(self) -> None:
         """A server with the option `timeout` closes idle connections."""
         self.call("PING")

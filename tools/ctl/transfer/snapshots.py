@@ -77,15 +77,16 @@ class Import:
     def run(self) -> Generator[Line, None, Line]:
         """Sends the contents. Yields a line for each key that is refused. Returns a summary."""
         reader = RdbReader(self._file, self._server.payload_bytes_max, self._checked)
-        for item in reader.items():
-            if isinstance(item, Key):
-                yield from self._add(item)
-            elif isinstance(item, Library):
-                yield from self._load(item)
-            if self._ticker.is_due():
-                self._server.keep_alive()
-                yield _progress("importing", "import", reader, self._keys)
-        yield from self._flush()
+        with self._server.durable_writes():
+            for item in reader.items():
+                if isinstance(item, Key):
+                    yield from self._add(item)
+                elif isinstance(item, Library):
+                    yield from self._load(item)
+                if self._ticker.is_due():
+                    self._server.keep_alive()
+                    yield _progress("importing", "import", reader, self._keys)
+            yield from self._flush()
         text = f"imported {self._keys} of {plural(self._total, 'key')}"
         text += f"; function libraries: {self._libraries}" if self._libraries else ""
         text += f"; {self._expired} had expired" if self._expired else ""
