@@ -33,6 +33,7 @@ KNOWN_SEEDS = {
     "vote_with_floor": 22,
     "separate_slots": 19,
     "pause_for_split": 5,
+    "commit_with_tail": 1,
     "remainder_at_installation": 18,
     "remainder_before_split": 252,
     "missed_configuration": 5,

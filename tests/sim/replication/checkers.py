@@ -172,6 +172,33 @@ class Checkers:
             )
 
 
+def see_follower(process: Process, processes: Mapping[str, Process]) -> None:
+    """With no message under way, a node follows each leader that sends to it, and does not lag.
+
+    The comparison at the end of a history misses a lag that the next write or fault ends.
+    """
+    name, commits = process.name, process.core.state.commits
+    for peer, (connection, link) in process.connections.items():
+        if peer not in processes or connection.queues[name]:
+            continue
+        same, outgoing = processes[peer].connections.get(name, (None, None))
+        if same is not connection or outgoing is None or outgoing.entries:
+            continue
+        is_silent = not (connection.queues[peer] or link.out_of_sync or link.messages)
+        for number, led in processes[peer].core.groups.items():
+            group = process.core.groups.get(number)
+            if group is None or outgoing not in led.receivers or number in outgoing.committed:
+                continue
+            if group.follows is link:
+                committed = max(group.log.applied, commits.get(group, 0))
+                # A leader announces a commit only when it has applied all of it.
+                lacks_commit = committed < led.log.applied and not led.is_split_delayed
+                if group.log.last < led.log.last or lacks_commit:
+                    raise Violation(f"{name} stays behind {peer} in group {number}")
+            elif is_silent and group.term == led.term and not group.target.is_frozen:
+                raise Violation(f"{peer} does not know that {name} has left group {number}")
+
+
 def quorum_of(log: GroupLog) -> Quorum:
     return Quorum.of(decode_configuration(log.configuration[1]))
 

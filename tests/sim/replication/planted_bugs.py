@@ -30,7 +30,7 @@ from cluster.replication.copies import Need
 from cluster.replication.group import Group
 from cluster.replication.layout import Layout
 from cluster.replication.link import Link
-from cluster.replication.messages import Match, Message
+from cluster.replication.messages import LogTail, Match, Message
 from cluster.replication.replicator import Replicator
 from cluster.replication.state import NodeState
 from cluster.reports import CopyReport
@@ -372,6 +372,16 @@ def separate_slots() -> Iterable[Patcher]:
     yield patch.object(installs, "has_room", lambda *_: True)
     yield patch.object(installs, "_overlapping", lambda *_: [])
     yield patch.object(installs, "_choose", only_own)
+
+
+@rule("a log tail carries the commit index", seeds=100)
+def commit_with_tail() -> Iterable[Patcher]:
+    def without_commits(
+        entries: bytes, groups: list[tuple[int, int, int]], complete: list[int]
+    ) -> LogTail:
+        return LogTail(entries, [(number, term, 0) for number, term, _ in groups], complete)
+
+    yield patch.object(catch_up, "LogTail", without_commits)
 
 
 # Rules whose names begin with `remainder` need a `MissedSplitWorld`.

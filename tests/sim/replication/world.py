@@ -18,7 +18,7 @@ from cluster.metadata.values import MapPartition
 from cluster.raft import Role
 from cluster.replication.messages import TakeOver, encode_messages
 from storage.errors import CorruptionError
-from tests.sim.replication.checkers import Checkers, Violation, quorum_of
+from tests.sim.replication.checkers import Checkers, Violation, quorum_of, see_follower
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.disk import Disk, Killed, Store
 from tests.sim.replication.maps import Maps
@@ -216,6 +216,7 @@ class World:
         if process is not None:
             try:
                 self.tick(process)
+                see_follower(process, self.processes)  # not in `tick`: scripts drop messages
             except Killed:
                 self.stop(process.name)
             except CorruptionError as error:
