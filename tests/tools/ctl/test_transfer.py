@@ -528,6 +528,48 @@ def test_a_refused_command_ends_following(
         assert 'answered SET "large" with: ERR value is too long' in process.stderr.read()
 
 
+def test_a_cluster_follows_after_keys_were_moved_to_database_0(
+    old: redis.Redis, nodes: list[ClusterProcess]
+) -> None:
+    """The snapshot names the database of the last write, but Redis sends a SELECT after it."""
+    with emptied(nodes[0].port) as new:
+        old.select(1)
+        old.set("moved", 1)
+        assert ctl(new, "import", url_of(old)) == 1  # Redis keeps a stream from now on
+        old.move("moved", 0)
+        with following(old, new) as process:
+            wait_following(process)
+            old.select(0)
+            old.incr("moved")
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 0
+        assert new.get("moved") == b"2"
+
+
+def test_a_write_to_the_database_of_the_snapshot_does_not_go_to_another_one(
+    old: redis.Redis, nodes: list[ClusterProcess], tmp_path: Path
+) -> None:
+    """A replica passes the stream of its master on, and adds no SELECT."""
+    (directory := tmp_path / "replica").mkdir()
+    with (
+        started_redis(directory) as server,
+        client_of(server.address.port) as replica,
+        emptied(nodes[0].port) as new,
+    ):
+        replica.replicaof("127.0.0.1", port_of(old))
+        wait_until(lambda: b"link_status:up" in replica.info("replication"), 20, "it is in sync")
+        old.select(1)
+        old.set("a", 1)
+        old.delete("a")
+        assert old.wait(1, 20_000) == 1
+        with following(replica, new) as process:
+            wait_following(process)
+            old.set("a", 2)
+            assert process.wait(30) == 1
+            assert 'SET "a": the server does not have database 1' in process.stderr.read()
+        assert new.get("a") is None
+
+
 def test_a_document_that_redis_stack_empties_is_kept(new: redis.Redis, tmp_path: Path) -> None:
     """This Redis has no JSON. It passes on SREM under that name, with a member as the path."""
     cases = {"object": ('{"a":1}', "$.a"), "array": ("[1,2]", "$[*]"), "root": ("[1]", "$")}

@@ -63,7 +63,10 @@ class Following:
         #: The offset after the last command in `_batch`.
         self._complete = source.offset
         backlog.acknowledge(source.offset)
-        self._batch = [self._translate([b"SELECT", b"%d" % snapshot.stream_database])]
+        database = b"%d" % snapshot.stream_database
+        #: The database of the stream, if the server lacks it. A SELECT may come before any write.
+        self._missing_database = None if self._has_database(database) else database
+        self._batch = [] if self._missing_database else [[b"SELECT", database]]
         self._count = 0
         self._omissions: set[str] = set()
         self.interruption = ""
@@ -155,8 +158,12 @@ class Following:
 
     def _translate(self, command: list[bytes]) -> list[bytes]:
         try:
-            if command[0] == b"SELECT" and not self._has_database(command[-1]):
-                raise Failure("the server does not have this database")
+            if command[0] == b"SELECT":
+                if not self._has_database(command[-1]):
+                    raise Failure("the server does not have this database")
+                self._missing_database = None
+            elif self._missing_database and command[0] != b"PING":
+                raise Failure(f"the server does not have database {int(self._missing_database)}")
             if self._keeps_empty_documents and deletes_inside_document(command):
                 return [b"EVAL", _DELETE_INSIDE, b"1", *command[1:3]]
             return with_held_expiry(for_replay(command), self._server.now_ms())
