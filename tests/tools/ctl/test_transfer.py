@@ -468,6 +468,16 @@ def test_following_under_writes(old: redis.Redis, new: redis.Redis) -> None:
     assert contents(new, databases) == contents(old, databases)
 
 
+def test_a_user_that_cannot_ask_for_an_fsync_imports_nothing(
+    single: redis.Redis, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (path := tmp_path / "dump.rdb").write_bytes(file_of(b"\0\x01k\x01v"))
+    single.execute_command("ACL SETUSER limited reset on >word ~* +@all -consistency")
+    assert ctl(single, "--user", "limited", "--password", "word", "import", path) == 1
+    assert "'consistency' command. Nothing was imported" in capsys.readouterr().err
+    assert single.dbsize() == 0
+
+
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_an_import_is_fsynced_when_it_ends(
     old: redis.Redis, tmp_path: Path, is_cluster: bool

@@ -144,7 +144,8 @@ def test_an_import_is_not_idle_while_it_reads_its_file(single: redis.Redis) -> N
         for step in (work.check, work.run):
             single.config_resetstat()
             list(step())
-            assert b"cmdstat_ping:calls=3," in single.info("commandstats")
+            # One for each key, and one for the fsync.
+            assert b"cmdstat_ping:calls=4," in single.info("commandstats")
 
 
 def test_a_long_wait_for_the_server_is_explained_once(

@@ -131,6 +131,10 @@ class Server:
         if self.is_cluster:
             self.call("CONSISTENCY", "LINEARIZABLE")
         yield
+        self.fsync()
+
+    def fsync(self) -> None:
+        """Waits until a single server has fsynced its log."""
         self.call("CONSISTENCY", "LINEARIZABLE", "PING")
 
     def keep_alive(self) -> None:

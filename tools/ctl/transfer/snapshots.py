@@ -49,6 +49,7 @@ class Import:
 
     def check(self) -> Iterator[Line]:
         """Reads the whole file, because its checksum is at the end. Raises RdbError for damage."""
+        self._server.fsync()  # a missing permission must not show only at the end
         reader = self._checked = RdbReader(self._file, 0)
         notes: set[str] = set()
         for item in reader.items():
