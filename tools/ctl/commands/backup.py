@@ -26,7 +26,7 @@ from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, Value, plural, quoted, size
 from tools.ctl.progress import Pace
-from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, explained, ignore_end_signals
+from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, cleanup_on_failure, explained
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -140,16 +140,15 @@ def _new_directory(directory: str) -> Iterator[None]:
         raise Failure(f"the directory {parent} does not exist; create it first") from None
     except FileExistsError:
         raise Failure(f"{directory} exists; each backup needs a new directory") from None
-    try:
+    with cleanup_on_failure(partial(_remove_backup, directory)):
         sync_directory(parent)
         yield
-    except BaseException:
-        ignore_end_signals()
-        with suppress(OSError):
-            for name in sorted(os.listdir(directory)):  # the manifest first
-                os.unlink(os.path.join(directory, name))
-            os.rmdir(directory)
-        raise
+
+
+def _remove_backup(directory: str) -> None:
+    for name in sorted(os.listdir(directory)):  # the manifest first
+        os.unlink(os.path.join(directory, name))
+    os.rmdir(directory)
 
 
 def run_verify(directory: str) -> Iterator[Line]:

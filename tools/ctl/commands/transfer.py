@@ -8,7 +8,8 @@ import signal
 import stat
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, BinaryIO
 
 from meridian_resp.transfer.psync import Backlog, Source
@@ -24,8 +25,8 @@ from tools.ctl.transfer.server import (
     ClientName,
     Server,
     Ticker,
+    cleanup_on_failure,
     explained,
-    ignore_end_signals,
 )
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import (
@@ -188,7 +189,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     with explained("No file was written"), ExitStack() as cleanup:
         with _server(options) as server:
             descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
-            cleanup.enter_context(_removed_after_failure(temporary))
+            cleanup.enter_context(cleanup_on_failure(partial(os.unlink, temporary)))
             with open(descriptor, "w+b") as file:
                 summary = yield from export(server, file, allows_changing=options.allow_changing)
                 file.flush()
@@ -196,22 +197,11 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
         _require_free(options, path)  # Redis or another export may have created it
     with (
         explained(f"{options.file} is either unchanged or complete. Run the export again"),
-        _removed_after_failure(temporary),
+        cleanup_on_failure(partial(os.unlink, temporary)),
     ):
         os.replace(temporary, path)
         sync_directory(directory)
     yield summary
-
-
-@contextmanager
-def _removed_after_failure(path: str) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        ignore_end_signals()
-        with suppress(OSError):  # the file may not exist; keep the original error
-            os.unlink(path)
-        raise
 
 
 def _require_free(options: argparse.Namespace, path: str) -> None:

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -37,7 +38,7 @@ from tools.ctl.commands.verify import check
 from tools.ctl.data_files import open_directory, open_file
 from tools.ctl.entries import describe_put, time_text
 from tools.ctl.output import Failure, Line, Value
-from tools.ctl.transfer.server import explained, ignore_end_signals
+from tools.ctl.transfer.server import cleanup_on_failure, explained
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -185,7 +186,7 @@ def run_restore(options: argparse.Namespace) -> Iterator[Line]:
             yield from _require_intact(target, "the copy is intact, but the result is damaged")
     with (
         explained(f"If {directory} exists, it may not be durable. Remove it and start again"),
-        _removed_after_failure(target),
+        cleanup_on_failure(partial(_remove_unfinished, target)),
     ):
         target.unlink(UNFINISHED)
         target.sync_dir()
@@ -237,21 +238,10 @@ def _unfinished(directory: str) -> Iterator[OsFileSystem]:
     if os.path.lexists(path):
         raise Failure(f"{path} exists; remove it if no other recovery is running")
     files = OsFileSystem(path)
-    with _removed_after_failure(files):
+    with cleanup_on_failure(partial(_remove_unfinished, files)):
         files.create(UNFINISHED).close()
         files.sync_dir()
         yield files
-
-
-@contextmanager
-def _removed_after_failure(files: OsFileSystem) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        ignore_end_signals()
-        with suppress(OSError):
-            _remove_unfinished(files)
-        raise
 
 
 def _remove_unfinished(files: OsFileSystem) -> None:

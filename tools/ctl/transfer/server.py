@@ -5,8 +5,8 @@ from __future__ import annotations
 import enum
 import signal
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Final
 
@@ -240,18 +240,30 @@ def explained(consequence: str) -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def ignore_end_signals() -> None:
-    """Lets a cleanup finish. Must be called inside `explained`, which restores the handlers.
+@contextmanager
+def cleanup_on_failure(remove: Callable[[], None]) -> Iterator[None]:
+    """Calls `remove` if the block fails, and keeps the block's error.
 
-    A closing terminal, `timeout` and systemd may send several signals.
+    Must be used inside `explained`, which restores the signal handlers.
     """
+    try:
+        yield
+    except BaseException:
+        _ignore_end_signals()
+        with suppress(OSError):
+            remove()
+        raise
+
+
+def _ignore_end_signals() -> None:
+    """Lets a cleanup finish. A closing terminal, `timeout` and systemd may send several."""
     for number in _END_SIGNALS:
         signal.signal(number, lambda *_: None)
 
 
 def _interrupt(number: int, frame: FrameType | None) -> None:
     """Uses the handler of Ctrl-C, because that of Trio waits for a safe point."""
-    ignore_end_signals()
+    _ignore_end_signals()
     handler = signal.getsignal(signal.SIGINT)
     (handler if callable(handler) else signal.default_int_handler)(signal.SIGINT, frame)
 
