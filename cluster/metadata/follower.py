@@ -32,7 +32,7 @@ _TOKEN_BITS = 63
 
 @frozen
 class Change:
-    """A command that changed the map. It holds no map, or a batch would keep 1000 maps."""
+    """A command that changed the map. It omits the map, so a batch does not keep 1000 maps."""
 
     from_epoch: int
     proposal: Proposal

@@ -120,7 +120,7 @@ def send_tails(state: NodeState, link: Link) -> None:
         sent[group.number] = group.log.last
         del tails[group.number]
         group.receivers.append(link)
-        # An index from before the catch-up would be read after this part's, and replace it.
+        # The follower would read an older, unsent commit index after the tail's, and keep it.
         link.committed.pop(group.number, None)
     # Send even an empty part: its acknowledgement starts the next read.
     link.tail_tick = state.tick

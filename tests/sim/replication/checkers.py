@@ -173,7 +173,7 @@ class Checkers:
 
 
 def see_follower(process: Process, processes: Mapping[str, Process]) -> None:
-    """With no message under way, a node follows each leader that sends to it, and does not lag.
+    """With no message in flight, a node follows each leader that sends to it, and does not lag.
 
     The comparison at the end of a history misses a lag that the next write or fault ends.
     """

@@ -64,7 +64,7 @@ class Following:
         self._complete = source.offset
         backlog.acknowledge(source.offset)
         database = b"%d" % snapshot.stream_database
-        #: The database of the stream, if the server lacks it. A SELECT may come before any write.
+        #: The stream's database if the server lacks it. Writes fail until a SELECT changes it.
         self._missing_database = None if self._has_database(database) else database
         self._batch = [] if self._missing_database else [[b"SELECT", database]]
         self._count = 0
