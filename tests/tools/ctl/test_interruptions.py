@@ -14,12 +14,14 @@ from typing import Any
 import pytest
 import redis
 
+from cluster.slots import SlotSet
 from storage.keys import metadata_key
 from tests.tools.ctl.commands.test_wal import add_segments
 from tests.tools.ctl.test_guards import intercept
 from tests.tools.ctl.transfers import ctl
-from tools.connection import Connection, Request
+from tools.connection import Connection, ErrorReply, Request
 from tools.ctl.__main__ import main
+from tools.ctl.backup.fetching import Fetching
 from tools.ctl.transfer.server import Server, Ticker
 
 Capture = pytest.CaptureFixture[str]
@@ -131,21 +133,44 @@ def test_an_export_that_is_interrupted_as_it_disconnects_leaves_no_file(
     assert os.listdir(tmp_path) == []
 
 
+class LosingSummary(io.TextIOWrapper):
+    def write(self, text: str) -> int:
+        if text.startswith(("backed up", "exported", "restored", "imported")):
+            raise OSError(28, "No space")
+        return len(text)
+
+
 def test_evicted_keys_are_reported_although_the_summary_is_lost(
     single: redis.Redis, tmp_path: Path, monkeypatch: Patch, capsys: Capture
 ) -> None:
-    class Failing(io.TextIOWrapper):
-        def write(self, text: str) -> int:
-            if text.startswith("imported"):
-                raise OSError(28, "No space")
-            return len(text)
-
     assert ctl(single, "export", tmp_path / "saved") == 0
     counts = iter([0, 3])
     monkeypatch.setattr(Server, "evicted_keys", lambda _: next(counts))
-    with Failing(open(os.devnull, "wb")) as output, redirect_stdout(output):
+    with LosingSummary(open(os.devnull, "wb")) as output, redirect_stdout(output):
         assert ctl(single, "import", tmp_path / "saved") == 1
     assert "has evicted 3 keys" in capsys.readouterr().err
+
+
+def test_missing_slots_are_reported_although_the_summary_is_lost(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch, capsys: Capture
+) -> None:
+    monkeypatch.setattr("tools.ctl.commands.backup._find_unserved", lambda _: SlotSet.parse("7"))
+    # A single server sends all slots in one part, so none can really be skipped.
+    monkeypatch.setattr("tools.ctl.commands.backup.Fetching", lambda *it: Fetching(*it[:-1], ()))
+    with LosingSummary(open(os.devnull, "wb")) as output, redirect_stdout(output):
+        assert ctl(single, "backup", "--skip-unserved", tmp_path / "b") == 3
+    assert "it lacks the slots 7" in capsys.readouterr().err
+
+
+def test_expiry_times_that_are_not_fsynced_must_be_restored_again(
+    single: redis.Redis, monkeypatch: Patch, capsys: Capture
+) -> None:
+    def fail(request: Request, answer: Any) -> Any:
+        return ErrorReply("MISCONF no space") if "LINEARIZABLE" in request else answer
+
+    intercept(monkeypatch, fail)
+    assert ctl(single, "import", "--restore-expiry") == 1
+    assert "no space. Some keys may not expire. Run it again" in capsys.readouterr().err
 
 
 def test_a_backup_under_nohup_goes_on(
@@ -201,14 +226,8 @@ def test_a_restore_that_stops_in_its_output_says_what_is_left(
 def test_finished_work_is_not_called_incomplete_if_only_its_summary_is_lost(
     save: str, load: str, single: redis.Redis, tmp_path: Path, capsys: Capture
 ) -> None:
-    class Failing(io.TextIOWrapper):
-        def write(self, text: str) -> int:
-            if text.startswith(("backed up", "exported", "restored", "imported")):
-                raise OSError(28, "No space")
-            return len(text)
-
     def run(command: str) -> None:
-        with Failing(open(os.devnull, "wb")) as output, redirect_stdout(output):
+        with LosingSummary(open(os.devnull, "wb")) as output, redirect_stdout(output):
             assert ctl(single, command, tmp_path / "saved") == 1
         message = capsys.readouterr().err
         assert message == "meridian-ctl: cannot write to standard output: No space\n"

@@ -103,8 +103,10 @@ def run_backup(options: argparse.Namespace) -> Iterator[Line]:
         if not options.skip_damaged:
             _refuse_damaged(damaged)
         write_manifest(directory, manifest)
-    yield _summary("backed up", {"event": "backed_up"}, manifest, damaged)
-    _report_incomplete("backup", damaged, unserved)
+    try:
+        yield _summary("backed up", {"event": "backed_up"}, manifest, damaged)
+    finally:  # missing keys matter more than a failed output
+        _report_incomplete("backup", damaged, unserved)
 
 
 def _find_unserved(options: argparse.Namespace) -> SlotSet:

@@ -91,9 +91,10 @@ def run_import(options: argparse.Namespace) -> Iterator[Line]:
     if options.backlog_max < 1:
         raise Failure("--backlog-max must be at least 1", 2)
     if options.restore_expiry:
-        with _server(options) as server, server.durable_writes():
+        with _server(options) as server:
             server.require_no_rival()
-            yield from release(server)
+            with explained("Some keys may not expire. Run it again"), server.durable_writes():
+                yield from release(server)
     elif "://" in options.source:
         yield from _import_from_redis(options)
     elif options.follow:
