@@ -19,6 +19,9 @@ The store itself accepts writes in all these states.
 A single deletion can make the compactions rewrite all tables, so a trickle of deletions would wear
 out a disk that stays short. The rewrites therefore pause when they have written much and freed
 little (`Compactor.wasted_bytes`). They go on slowly, or at once after a sign of a large deletion.
+
+A disk with enough room also gets an early flush after a large deletion. Otherwise a server with
+few writes would keep the deleted data until its memtable is full.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ import trio
 from attrs import frozen
 
 from storage.compaction.compactor import WORTH
+from storage.compaction.garbage import deleted_tables
 from storage.errors import WriteRefusedError
 from storage.filenames import FileKind, parse_name
 from storage.keys import DRAFT_MARKER, element_prefix_of, owner_of
@@ -40,8 +44,11 @@ from storage.records import is_tombstone
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from storage.blocking import BlockingRunner
     from storage.compaction.compactor import Compactor
+    from storage.group_state import LiveKeyspaces
     from storage.store import Store
     from storage.table_set import TableSet
     from storage.wal.archive import FlushedSegments
@@ -64,6 +71,12 @@ _AFTER_SHORTAGE_S: Final = 30.0
 _WASTE_MAX: Final = 4
 #: After that, they may waste the size of the reserve in this time: 55 GB a day by default.
 _WASTE_S: Final = 300.0
+#: The interval of the search for large deletions.
+_SEARCH_INTERVAL_S: Final = 30.0
+#: Deleted tables of this size, as a fraction of a log segment, are worth an early flush.
+_LARGE_DELETION: Final = 1 / 4
+#: The search lets other tasks run after this many tables.
+_SEARCH_TABLES: Final = 200
 
 
 @frozen
@@ -82,6 +95,9 @@ class Shortage:
 class DiskSpace:
     """Watches the free space of one engine.
 
+    Args:
+        used_keyspaces: returns the keyspaces that compaction must keep after the next flush.
+
     Attributes:
         shortage: None while there is enough.
         spare_bytes: the room beyond the reserve at the last measurement; may be negative.
@@ -96,6 +112,7 @@ class DiskSpace:
         backlog: Backlog,
         flushed_segments: FlushedSegments,
         run_blocking: BlockingRunner,
+        used_keyspaces: Callable[[], LiveKeyspaces | None],
     ) -> None:
         self.shortage: Shortage | None = None
         self.spare_bytes = math.inf
@@ -105,10 +122,13 @@ class DiskSpace:
         self._backlog = backlog
         self._flushed_segments = flushed_segments
         self._run_blocking = run_blocking
+        self._used_keyspaces = used_keyspaces
         self._wakeup = Wakeup()
         self._is_watching = False
         self._reclaim_at = self._flushes_until = -math.inf
         self._sealed_keyspaces: set[int] = set()
+        #: Deleted tables that have caused a flush. A damaged table can keep them on disk.
+        self._flushed_for: set[int] = set()
 
     def check(self) -> None:
         """Starts a measurement. Call it every 0.1 s."""
@@ -119,19 +139,42 @@ class DiskSpace:
         self._compactor.wasted_bytes = 0
 
     async def run(self) -> None:
-        store = self._store
+        store, search_at = self._store, trio.current_time() + _SEARCH_INTERVAL_S
         while True:
             await self._wakeup.wait()
             with suppress(OSError):  # a file was removed meanwhile, or the disk fails
                 free = await self._run_blocking(store.free_bytes)  # with NFS, this asks the server
                 reserve = store.options.disk_reserve_mb * MEGABYTE
                 needed = reserve + store.unflushed_bytes()
+                if trio.current_time() >= search_at and self._has_room_for_flush(free):
+                    search_at = trio.current_time() + _SEARCH_INTERVAL_S
+                    await self._flush_large_deletions()
                 if self._is_watching or free < 2 * needed:
                     await self._measure()
                     continue
                 self.spare_bytes = free - needed if reserve else math.inf
                 if free > 2 * needed + _BYTES_PER_S_MAX:
                     await trio.sleep(1)
+
+    def _has_room_for_flush(self, free_bytes: int) -> bool:
+        needed = self._store.unflushed_bytes() + self._store.options.segment_bytes
+        return self.shortage is None and free_bytes > needed
+
+    async def _flush_large_deletions(self) -> None:
+        tables, live = list(self._tables.version.tables()), self._used_keyspaces()
+        deleted = []
+        for start in range(0, len(tables), _SEARCH_TABLES):
+            await trio.lowlevel.checkpoint()
+            part = tables[start : start + _SEARCH_TABLES]
+            deleted += deleted_tables(part, self._store.memtables()[0], live)
+        numbers = {table.number for table in deleted}
+        self._flushed_for &= numbers
+        size = sum(table.size for table in deleted if table.number not in self._flushed_for)
+        if size >= self._store.options.segment_bytes * _LARGE_DELETION:
+            # Without groups, compaction can drop a deleted keyspace before the flush.
+            self._compactor.wakeup.ring()
+            if self._seal():
+                self._flushed_for = numbers
 
     async def _measure(self) -> None:
         store, version = self._store, self._tables.version
@@ -219,13 +262,15 @@ class DiskSpace:
             self.shortage = None
             logger.warning("the disk has room again; all writes are accepted")
 
-    def _seal(self) -> None:
-        """Starts a flush, which drops overwritten records and passes deletions to compaction."""
+    def _seal(self) -> bool:
+        """Starts a flush, which passes deletions to compaction; returns whether it did."""
         store, compactor = self._store, self._compactor
         if store.seals or not (store.memtables()[0].puts or store.group_logs.has_changes):
-            return
+            return False
         # A compaction that has no room may fit with the new deletions.
         if not compactor.is_descending or (compactor.has_failed and self._is_much_deleted()):
             with suppress(WriteRefusedError):  # the keeper reports it
                 if store.seal_nowait():
                     self._sealed_keyspaces = set(compactor.live_keyspaces() or ())
+                    return True
+        return False

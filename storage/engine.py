@@ -9,7 +9,7 @@ Reads and writes are synchronous calls from the reactor's task. Slow work is don
     flusher    turns sealed segments into level-0 tables
     compactor  merges tables
     garbage    finds the tables that have much deleted data
-    space      measures a disk that is nearly full, and has compactions free space
+    space      starts flushes and compactions on a nearly full disk, and after large deletions
     executor   worker processes that run the jobs of the flusher and the compactor
 
 All files go through `storage.files`, all blocking calls through `run_blocking`, so that the same
@@ -107,8 +107,7 @@ class Engine:
             run_blocking: how blocking calls are made.
             salt: source of segment salts.
             unix_ms: wall clock in milliseconds.
-            executor: runs flushes and compactions; by default worker processes as the options
-                say, or slices in this process if there are none.
+            executor: runs flushes and compactions; by default as `options.workers` says.
 
         Raises:
             OptionError: an option is out of bounds.
@@ -120,10 +119,9 @@ class Engine:
         self.live_keyspaces: Callable[[], frozenset[int] | None] | None = None
         self._run_blocking = run_blocking
         executor = self._executor = executor or self._make_executor()
-        executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
         self._keeper = Keeper(store, run_blocking)
         tables = self._table_set = TableSet(files, options.cache_bytes)
-        tables.cache.releases_pages = options.data_bytes_max > 0
+        self._set_limits(options)
         installer = self._installer = Installer(store, tables, run_blocking)
         self._syncer = Syncer(store, run_blocking, installer.list_segments_soon, self._note_sync)
         archive = OsFileSystem(options.wal_archive_dir) if options.wal_archive_dir else None
@@ -141,7 +139,9 @@ class Engine:
             room_bytes=self._compaction_room_bytes, on_expired=self._note_expired,
             on_compacted=self._note_compaction,
         )  # fmt: skip
-        self.space = DiskSpace(store, tables, compactor, groups.backlog, flushed, run_blocking)
+        self.space = DiskSpace(
+            store, tables, compactor, groups.backlog, flushed, run_blocking, self._used_keyspaces
+        )
         self.snapshots = Snapshots(
             store, groups, tables, compactor, installer, run_blocking, self.flush, sync,
             on_waiters=self._share_out,
@@ -467,10 +467,13 @@ class Engine:
         )
         self.store.reconfigure(options)
         self._table_set.cache.resize(options.cache_bytes)
-        self._table_set.cache.releases_pages = options.data_bytes_max > 0
+        self._set_limits(options)
         self._compactor.wakeup.ring()
-        self._executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
         self.store.sync_wakeup.ring()
+
+    def _set_limits(self, options: StorageOptions) -> None:
+        self._table_set.cache.releases_pages = options.data_bytes_max > 0
+        self._executor.shares.set_throughput(options.compaction_throughput_mb * MEGABYTE)
 
     def statistics(self) -> StorageStatistics:
         """Returns the current statistics."""
@@ -564,11 +567,16 @@ class Engine:
         if self.on_expired is not None:
             self.on_expired(expired)
 
-    def _live_keyspaces(self) -> LiveKeyspaces | None:
+    def _used_keyspaces(self) -> LiveKeyspaces | None:
+        return self._live_keyspaces(with_manifest=False)
+
+    def _live_keyspaces(self, *, with_manifest: bool = True) -> LiveKeyspaces | None:
+        """Compaction needs `with_manifest`: a power loss can take groups back to that state."""
         keyspaces = None if self.live_keyspaces is None else self.live_keyspaces()
         if keyspaces is None or self.backups.pinning:
             return None
-        live = self.store.group_logs.keyspaces(self._table_set.state.values)
+        values = self._table_set.state.values if with_manifest else {}
+        live = self.store.group_logs.keyspaces(values)
         return live | dict.fromkeys(keyspaces, ((0, SLOT_COUNT - 1),))
 
 

@@ -10,6 +10,8 @@ reported in two cases:
 * Its tombstones delete most of the sample below it. It is then merged into the next level. The
   tables of level 0 count together.
 
+`GarbageFinder` sees only flushed deletions. `deleted_tables` shows when a flush is useful.
+
 The results are only hints: the merge decides which records it drops.
 """
 
@@ -21,11 +23,15 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from storage.errors import CorruptionError
-from storage.keys import DRAFT_MARKER, owner_of
+from storage.group_state import LiveKeyspaces, is_live
+from storage.keys import DRAFT_MARKER, element_prefix, keyspace_id_of, owner_of
 from storage.records import generation_of, is_tombstone
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from storage.memtable import Memtable
     from storage.sstable.metadata import TableMetadata
     from storage.table_set import TableSet
 
@@ -33,6 +39,27 @@ if TYPE_CHECKING:
 _PAUSE_S: Final = 0.02
 #: Keys in the sample of one table. Each is looked up in every table whose tombstones count.
 _SAMPLES_MAX: Final = 32
+
+
+def deleted_tables(
+    tables: Iterable[TableMetadata], memtable: Memtable, live: LiveKeyspaces | None
+) -> list[TableMetadata]:
+    """Returns the tables whose first and last record are deleted. Reads no file.
+
+    A record counts if the memtable deletes it or its collection, or if `live` lacks its keyspace.
+    """
+
+    def is_deleted(table: TableMetadata, key: bytes) -> bool:
+        ends = table.smallest, table.largest
+        if live is not None and not is_live(live, keyspace_id_of(key), *ends):
+            return True
+        if (record := memtable.get(key)) and is_tombstone(record):
+            return True
+        if (owner := owner_of(key)) and (metadata := memtable.get(owner)):
+            return not key.startswith(element_prefix(owner, generation_of(metadata)))
+        return False
+
+    return [t for t in tables if is_deleted(t, t.smallest) and is_deleted(t, t.largest)]
 
 
 class GarbageFinder:

@@ -14,6 +14,8 @@ from trio.testing import MockClock
 from storage.blocking import run_inline
 from storage.compaction.garbage import GarbageFinder
 from storage.engine import Engine
+from storage.entry_format import KeyCounts, encode_effects
+from storage.group_state import GroupState
 from storage.keys import DRAFT_MARKER, element_key, element_prefix, metadata_key
 from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
@@ -80,6 +82,102 @@ async def test_deleted_or_replaced_collection_frees_its_space(
     full = await write(engine, autojump_clock, [HEADER, *ELEMENTS])
     assert await write(engine, autojump_clock, [(KEY, record)]) < full / 10
     assert engine.store.get(KEY) in (record, None)
+
+
+async def idle(
+    engine: Engine, autojump_clock: MockClock, entries: list[tuple[bytes, bytes]]
+) -> int:
+    """Commits without a flush, and returns the size of the tables 100 seconds later."""
+    batch = WriteBatch()
+    batch.entries.extend(entries)
+    engine.store.commit(batch)
+    for _ in range(100):
+        engine.space.check()
+        await trio.sleep(1)
+    return sum(level.bytes for level in engine.statistics().levels)
+
+
+@pytest.mark.parametrize("record", [encode_tombstone(2), encode_string(2, b"new")])
+async def test_idle_engine_frees_a_deleted_collection(
+    engine: Engine, autojump_clock: MockClock, record: bytes
+) -> None:
+    full = await write(engine, autojump_clock, [HEADER, *ELEMENTS])
+    assert await idle(engine, autojump_clock, [(KEY, record)]) < full / 10
+
+
+async def test_idle_engine_frees_a_collection_that_was_changed_and_then_deleted(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    full = await write(engine, autojump_clock, [HEADER, *ELEMENTS])
+    short = encode_record(Record(2, b"done", RecordType.ELEMENT))
+    changes = [(table.largest, short) for table in engine._table_set.version.tables()]
+    assert await idle(engine, autojump_clock, [*changes, (KEY, encode_tombstone(3))]) < full / 10
+
+
+async def test_idle_engine_frees_deleted_strings(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    keys = [key for key, _ in STRINGS[:200]]
+    strings = [(key, encode_string(1, 10 * VALUE)) for key in keys]
+    full = await write(engine, autojump_clock, strings, batch_size=10)
+    assert (
+        await idle(engine, autojump_clock, [(key, encode_tombstone(2)) for key in keys]) < full / 4
+    )
+
+
+async def test_idle_engine_frees_a_deleted_keyspace(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    await write(engine, autojump_clock, STRINGS)
+    engine.live_keyspaces = lambda: frozenset({2})
+    assert await idle(engine, autojump_clock, []) == 0
+
+
+async def test_idle_engine_frees_the_replaced_keyspace_of_a_group(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    engine.live_keyspaces = frozenset
+    engine.groups.create({5: GroupState(slots=((0, 16383),))})
+    log = engine.groups.logs[5]
+
+    def apply(entries: list[tuple[bytes, bytes]], keyspace: int) -> None:
+        index, counts = log.last + 1, [KeyCounts(keyspace, len(entries), 0)]
+        engine.groups.append([log], [encode_effects(5, 1, index, index, entries, counts)])
+        engine.groups.apply(log, index)
+
+    apply(STRINGS[:200], keyspace=1)
+    await engine.flush()
+    assert await idle(engine, autojump_clock, []) > 0
+    apply([], keyspace=2)
+    assert await idle(engine, autojump_clock, []) == 0
+
+
+async def test_one_deleted_record_per_table_causes_no_flush(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    engine.live_keyspaces = lambda: frozenset({1})
+    full = await write(engine, autojump_clock, [HEADER, *ELEMENTS, *STRINGS])
+    tables = engine._table_set.version.tables()
+    firsts = [table.smallest for table in tables if table.entries > 1]
+    tombstones = [(key, encode_tombstone(2)) for key in firsts if key != KEY]
+    assert await idle(engine, autojump_clock, [HEADER, *tombstones]) == full
+
+
+async def test_tables_that_cannot_be_freed_cause_only_one_flush(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    await write(engine, autojump_clock, STRINGS)
+    files, before = engine.store.files, engine.statistics().flushes
+    assert isinstance(files, CrashableFileSystem)
+    old = {name for name in files.names() if name.endswith(".sst")}
+    files.on_call = FailWhile(errno.EMFILE, lambda call, name: call == "map" and name in old)
+    engine.live_keyspaces = lambda: frozenset({2})
+    for version in range(2, 6):
+        await idle(
+            engine, autojump_clock, [(metadata_key(2, b"new"), encode_string(version, VALUE))]
+        )
+    assert engine.statistics().compaction_failures > 0
+    assert engine.statistics().flushes == before + 1
 
 
 async def test_deleted_strings_free_their_space(engine: Engine, autojump_clock: MockClock) -> None:
