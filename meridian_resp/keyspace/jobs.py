@@ -8,6 +8,11 @@ A job depends on some keys. Their values stay cached while a command waits for t
 them changes, the job is stale and starts again. To make that rare, a job can lock its keys:
 commands that change their elements wait. Each such command waits only once, and a job that has
 restarted too often runs to its end at once, so neither writers nor jobs starve.
+
+A command that needs many collections looks up all earlier ones again in each attempt. One attempt
+per collection would take quadratic time. So after each wait, the next loads may run some *spare
+slices* at once, in proportion to the jobs that have ended. A long load still takes an attempt of
+its own. docs/large-collections.md has the costs.
 """
 
 from __future__ import annotations
@@ -15,6 +20,7 @@ from __future__ import annotations
 import traceback
 from collections import deque
 from collections.abc import Callable, Generator, Hashable, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 from meridian_resp.errors import CommandError, PartlyApplied
@@ -33,6 +39,12 @@ D = TypeVar("D")
 _IDLE_SLICES_MAX: Final = 16
 #: A job pauses while this many of its slices are not committed.
 _UNCOMMITTED_SLICES_MAX: Final = 16
+#: A higher value shortens the pauses of other clients. At 16, the repeated lookups take a small
+#: part of the time of the loads.
+_JOBS_PER_SPARE_SLICE: Final = 16
+_SPARE_SLICES_MAX: Final = 1024
+#: Any command may use the spare slices, so they must not all go to one large collection.
+_SPARE_SLICES_PER_LOAD_MAX: Final = 16
 
 
 class NotInMemory(Exception):
@@ -159,6 +171,9 @@ class Jobs(Generic[D]):
         self.by_place: dict[tuple[D, bytes], list[Job]] = {}
         #: The keys that each job reads, and the database that it writes to.
         self._uses: dict[Job, tuple[list[tuple[D, bytes]], D | None]] = {}
+        self._spare_slices = 0
+        #: The loads that spare slices have finished in this tick, until they get a waiter.
+        self._loaded_at_once: list[Job] = []
 
     def result(
         self,
@@ -170,12 +185,16 @@ class Jobs(Generic[D]):
         log: GroupLog | None = None,
         locks: bool = False,
         lockers: Sequence[Job] = (),
+        is_load: bool = False,
     ) -> T:
         """Returns the result of the job with this name, or raises its error.
 
         If there is no such job, a new one is created from `steps`, and its first slice runs now. A
         job that locks its keys belongs to one command, and is removed when that command gets the
         result.
+
+        Args:
+            is_load: the job returns a value and writes nothing, so it may use spare slices.
 
         Raises:
             NotInMemory: the job has more slices.
@@ -191,7 +210,11 @@ class Jobs(Generic[D]):
                 self._end(old)
             self._add(name, job, list(dict.fromkeys(places)), target)
             job.step()
+            # A restarted job may have earlier waiters, which this command must not overtake.
+            if is_load and old is None and not job.is_done and self._run_spare_slices(job):
+                return cast(T, job.result)
         if not job.is_done:
+            self._spare_slices = self._spare_slices_max()
             raise NotInMemory(job.run(), job)
         result, failure = job.result, job.failure
         if locks or not job.waiters:
@@ -202,6 +225,27 @@ class Jobs(Generic[D]):
             finally:
                 del failure  # its traceback refers to this frame, which would be a reference cycle
         return cast(T, result)
+
+    def _run_spare_slices(self, job: Job) -> bool:
+        """Runs spare slices of a load; returns whether it has ended without an error."""
+        for _ in islice(job.run(), min(self._spare_slices, _SPARE_SLICES_PER_LOAD_MAX)):
+            self._spare_slices -= 1
+        if job.result is not None:
+            self._loaded_at_once.append(job)
+        return job.result is not None
+
+    def _spare_slices_max(self) -> int:
+        ended = sum([job.is_done for job in self.by_name.values()])
+        return min(ended // _JOBS_PER_SPARE_SLICE, _SPARE_SLICES_MAX)
+
+    def add_waiter(self, missing: NotInMemory, is_waiting: Callable[[], bool]) -> None:
+        """Keeps the job of an aborted command, and the loads that spare slices have finished.
+
+        These can include loads of other commands in this tick, which then stay cached longer.
+        """
+        for job in filter(None, [missing.job, *self._loaded_at_once]):
+            job.waiters.append(is_waiting)
+        self._loaded_at_once.clear()
 
     def wait_for_locks(self, database: D, key: bytes) -> None:
         """Raises NotInMemory if a command should wait before it changes the elements of a key."""
@@ -236,6 +280,9 @@ class Jobs(Generic[D]):
             job.waiters = [is_waiting for is_waiting in job.waiters if is_waiting()]
             if not job.waiters:
                 self._remove(name)
+        self._loaded_at_once.clear()
+        if self._spare_slices:
+            self._spare_slices = min(self._spare_slices, self._spare_slices_max())
 
     def cancel(self, database: D) -> None:
         """Marks all jobs that use a database as stale."""

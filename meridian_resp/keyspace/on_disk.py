@@ -207,7 +207,9 @@ class OnDisk(Generic[D]):
             unloaded.close()
         steps = self._loading(database, key, generation, unloaded)
         target, log = (database, database.log) if unloaded.summary.removals else (None, None)
-        value: Collection = jobs.result(unloaded, [(database, key)], steps, target=target, log=log)
+        value: Collection = jobs.result(
+            unloaded, [(database, key)], steps, target=target, log=log, is_load=target is None
+        )
         return value
 
     def _loading(

@@ -146,8 +146,7 @@ class LongCommands:
     def load(self, session: Session, missing: NotInMemory) -> None:
         """Loads data for a session's next command, then lets it run again."""
         load = self._new_load(session, missing)
-        if load.job is not None:
-            load.job.waiters.append(load.is_needed)
+        self._context.keyspace.jobs.add_waiter(missing, load.is_needed)
         if not isinstance(missing, NextTick):
             if not session.loads:
                 session.loading_since_s = self._context.server.monotonic()

@@ -270,10 +270,9 @@ class Replaying:
         try:
             while (missing := self._try(attempt)) is not None:
                 loads += 1
+                self._keyspace.jobs.add_waiter(missing, lambda: is_waiting)
                 if missing.job is None:
                     yield  # it may only need a new tick
-                else:
-                    missing.job.waiters.append(lambda: is_waiting)
                 if loads > _LOADS_MAX:
                     finish(missing.load)
                 yield from missing.load

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from meridian_resp.keyspace import slices
+from meridian_resp.keyspace.database import Database
 from meridian_resp.types.sorted_sets import value as sorted_sets
 from tests.harness.simulated_server import SimulatedServer, line
 
@@ -103,6 +104,63 @@ def test_a_script_loads_any_number_of_collections(monkeypatch: pytest.MonkeyPatc
         server.node.keyspace.databases[0].forget(key.encode())
     script = "EVAL return(redis.call('SUNIONSTORE','all',unpack(ARGV))) 0 "
     assert server.ask(client, script + " ".join(keys)) == b":3\r\n"
+
+
+def with_uncached_keys(count: int, write: str) -> SimulatedServer:
+    """Returns a server with the collections 0, 1, ..., and a list `ids` of these names."""
+    server = SimulatedServer().open()
+    client = server.connect()
+    for n in range(count):
+        server.ask(client, f"{write} {n} f {n} long {'x' * 1100}", f"RPUSH ids {n}")
+        server.node.keyspace.databases[0].forget(b"%d" % n)
+    return server
+
+
+MANY = 800
+NAMES = " ".join(map(str, range(MANY)))
+
+
+@pytest.mark.parametrize("cache_bytes", [1, 1 << 28])
+@pytest.mark.parametrize(
+    ("write", "commands", "end"),
+    [
+        ("HSET", ["MULTI", *[f"HGET {n} f" for n in range(MANY)], "EXEC"], b"$3\r\n799\r\n"),
+        ("HSET", ["SORT ids BY *->f DESC LIMIT 0 1"], line("799")),
+        ("HSET", ["MULTI", "SORT ids BY *->f DESC LIMIT 0 1", "EXEC"], line("799")),
+        ("HSET", [f"EVAL return(#KEYS) {MANY} {NAMES}"], b":800\r\n"),
+        ("SADD", [f"SINTERCARD {MANY} {NAMES}"], b":3\r\n"),
+    ],
+)
+def test_many_uncached_collections_do_not_take_quadratic_time(
+    monkeypatch: pytest.MonkeyPatch, write: str, commands: list[str], end: bytes, cache_bytes: int
+) -> None:
+    """With one attempt per collection, each key would be looked up 400 times on average."""
+    monkeypatch.setattr(slices, "SLICE_ELEMENTS", 2 if write == "HSET" else 4)
+    server, lookups = with_uncached_keys(MANY, write), list[str]()
+    server.node.keyspace.cache_bytes_max = cache_bytes
+
+    def count_calls(name: str) -> None:
+        method = getattr(Database, name)
+        monkeypatch.setattr(Database, name, lambda *given: lookups.append(name) or method(*given))
+
+    count_calls("value_of")
+    count_calls("get_collection")
+    assert server.ask(server.connect(), *commands).endswith(end)
+    assert len(lookups) < 40 * MANY
+    assert not server.node.keyspace.jobs.by_place
+
+
+def test_other_clients_write_while_many_collections_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slices, "SLICE_ELEMENTS", 2)
+    server = with_uncached_keys(200, "HSET")
+    reader, writer = server.connect(), server.connect()
+    server.ask(reader, "MULTI", *[f"HGET {n} f" for n in range(200)])
+    reader.send(line("EXEC"))
+    while len(server.node.keyspace.jobs.by_place) < 100:
+        assert not reader.take()
+        server.tick()
+    assert server.ask(writer, *[f"HSET {n} f new" for n in range(90)]) == b":0\r\n" * 90
+    assert reader.take() == line(" ".join(["new"] * 90 + [*map(str, range(90, 200))]))
 
 
 def test_a_scan_on_disk_catches_up_with_new_members() -> None:
