@@ -63,8 +63,7 @@ class ReadView:
 
 def overlay_of(batch: WriteBatch, start: bytes, end: bytes) -> Iterator[Entry]:
     """Returns the last record of each key of a batch in `[start, end)`, in order."""
-    newest = {key: record for key, record in batch.entries if start <= key < end}
-    return iter(sorted(newest.items()))
+    return merge_newest([run.scan(start, end) for run in batch.runs(start, end)])
 
 
 def without_elements(source: Source, start: bytes, end: bytes) -> Iterator[Entry]:

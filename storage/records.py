@@ -21,6 +21,7 @@ from itertools import pairwise
 
 from attrs import frozen
 
+from storage.batch_index import BatchIndex, SortedRun
 from storage.codec import decode_varint, encode_varint
 from storage.errors import CorruptionError
 
@@ -79,16 +80,18 @@ class Record:
 class WriteBatch:
     """Effects that are logged and applied atomically.
 
-    Command handlers append to the list directly, without checks, for speed.
+    Command handlers append to the list directly, without checks, for speed. All other changes must
+    use the methods, which keep the index for reads valid.
 
     Attributes:
         entries: (storage key, record) in write order. The last record of a key is used.
     """
 
-    __slots__ = ("entries",)
+    __slots__ = ("_index", "entries")
 
     def __init__(self) -> None:
         self.entries: list[tuple[bytes, bytes]] = []
+        self._index: BatchIndex | None = None
 
     def put(self, key: bytes, record: bytes) -> None:
         self.entries.append((key, record))
@@ -96,6 +99,40 @@ class WriteBatch:
     def clear(self) -> None:
         """Removes all effects, but keeps the list object."""
         self.entries.clear()
+        self._index = None
+
+    def replace(self, position: int, record: bytes) -> None:
+        """Replaces the record of an entry."""
+        self.entries[position] = self.entries[position][0], record
+        self._index = None
+
+    def coalesce(self) -> bool:
+        """Keeps the last effect of each key; returns whether others were removed.
+
+        Without this, pipelined APPENDs to one long value would log the value once per command.
+        """
+        newest = dict(self.entries)
+        if len(newest) == len(self.entries):
+            return False
+        self.entries[:] = newest.items()
+        self._index = None
+        return True
+
+    def runs(self, start: bytes, end: bytes) -> list[SortedRun]:
+        """Returns a snapshot of at least the keys in `[start, end)`, newest run first.
+
+        The amortized cost is logarithmic in the size of the batch; see batch_index.py.
+        """
+        if self._index is None:
+            self._index = BatchIndex(self.entries)
+        return self._index.runs(start, end)
+
+    def get(self, key: bytes) -> bytes | None:
+        """Returns the last record of a key, which may be a tombstone."""
+        for run in self.runs(key, key + b"\0") if self.entries else ():
+            if (record := run.get(key)) is not None:
+                return record
+        return None
 
     def __bool__(self) -> bool:
         return bool(self.entries)

@@ -39,10 +39,10 @@ from storage.errors import (
     WriteRefusedError,
 )
 from storage.group_logs import GroupLogs, has_entries
-from storage.keys import element_prefix_of, owner_of
+from storage.keys import element_prefix_of
 from storage.memtable import ENTRY_BYTES, SHARDS, SYSTEM_SHARD, Contents, Memtable
 from storage.options import MEGABYTE, FsyncPolicy, StorageOptions
-from storage.read_view import Entry, ReadView, Source, merge_newest, overlay_of, without_elements
+from storage.read_view import Entry, ReadView, Source, merge_newest, without_elements
 from storage.records import WriteBatch
 from storage.wakeup import Wakeup
 from storage.wal.format import RECORD_BYTES
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from storage.wal.writer import SegmentWriter
 
 
-#: In a batch above this size, only the last effect of each key is kept (`_coalesce`).
+#: In a batch above this size, only the last effect of each key is kept.
 _COALESCE_BYTES = 1 << 18
 #: A batch whose first record is longer than this is coalesced before encoding, to save memory.
 _LONG_RECORD_BYTES = 1 << 13
@@ -200,7 +200,7 @@ class Store:
             for source in self.view().sources
         ]
         if batch:
-            scans.insert(0, (one for one in overlay_of(batch, start, end) if not owner_of(one[0])))
+            scans[:0] = [without_elements(run, start, end) for run in batch.runs(start, end)]
         return merge_newest(scans)
 
     def prepare_scan(self, start: bytes) -> bool:
@@ -259,11 +259,11 @@ class Store:
         if not entries:
             return self.log.appended_offset
         if len(entries) > 1 and len(entries[0][1]) > _LONG_RECORD_BYTES:
-            _coalesce(entries)
+            batch.coalesce()
         previous_id = self.log.start_id_before(self.log.appended_offset)
         payload = encode_batch(batch, self.log.start_id, previous_id)
         if len(payload) > _COALESCE_BYTES:
-            if _coalesce(entries):
+            if batch.coalesce():
                 payload = encode_batch(batch, self.log.start_id, previous_id)
             self.check_room(len(payload))
         end = self.append(payload)
@@ -678,15 +678,3 @@ class Store:
 
 def _text(error: OSError | None) -> str:
     return "reason unknown" if error is None else (error.strerror or str(error))
-
-
-def _coalesce(entries: list[tuple[bytes, bytes]]) -> bool:
-    """Keeps the last effect of each key; returns whether others were removed.
-
-    Without this, pipelined APPENDs to one long value would log the whole value once per command.
-    """
-    newest = dict(entries)
-    if len(newest) == len(entries):
-        return False
-    entries[:] = newest.items()
-    return True

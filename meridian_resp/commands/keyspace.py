@@ -79,7 +79,7 @@ def _begin(context: Context, search: Callable[[bool], Steps[Reply]]) -> Outcome:
     """Runs the first slice; returns the reply if that was the only one.
 
     The argument of `search` says whether it may pause while it reads storage. In a transaction or
-    script, a pause would serve no other client, and each slice would sort the tick's changes.
+    script, a pause would serve no other client, and each slice would seek in all tables again.
     """
     steps = search(not context.server.is_in_transaction)
     try:

@@ -17,7 +17,7 @@ leave only the cached value. `Entry.fields_due_ms` then stays due, so the remova
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
@@ -424,19 +424,17 @@ class Database:
 
         Unlike a scan, it stops at the newest table with the key. Older ones may be damaged.
         """
-        return dict(self.unapplied().entries).get(storage_key) or self.state.store.get(storage_key)
+        return self.unapplied().get(storage_key) or self.state.store.get(storage_key)
 
     def unapplied(self) -> WriteBatch:
-        """Returns all changes that storage does not have yet."""
+        """Returns all changes that storage does not have yet. The caller must not change them."""
         log = self.log
         if log is None or not log.waiting:
             return self.batch
-        batch = WriteBatch()
-        for entry in log.waiting:
-            if entry[4] == EntryKind.EFFECTS:
-                batch.entries += decode_effects(entry)
-        batch.entries += self.batch.entries
-        return batch
+        decoded = self.state.unapplied.get(self)
+        if decoded is None or decoded.waiting != log.waiting:
+            decoded = self.state.unapplied[self] = UnappliedWrites(log.waiting)
+        return decoded.followed_by(self.batch)
 
     def parts(self, start: bytes, end: bytes) -> Iterator[tuple[Database, bytes, bytes]]:
         """Yields the databases that have the records between two storage keys, in their order.
@@ -479,6 +477,23 @@ class Database:
 
 
 Place = tuple[Database, bytes]
+
+
+class UnappliedWrites:
+    """The effects of log entries that are not applied yet, decoded once for a tick's reads."""
+
+    def __init__(self, waiting: deque[bytes]) -> None:
+        self.waiting = waiting.copy()
+        self._all = WriteBatch()
+        for entry in waiting:
+            if entry[4] == EntryKind.EFFECTS:
+                self._all.entries += decode_effects(entry)
+        self._logged_count = len(self._all)
+
+    def followed_by(self, batch: WriteBatch) -> WriteBatch:
+        """Returns these effects and those of `batch`, which may only grow between calls."""
+        self._all.entries += batch.entries[len(self._all) - self._logged_count :]
+        return self._all
 
 
 class Observer(Protocol):
@@ -566,6 +581,8 @@ class KeyspaceState:
         self.rewritten_bytes: int | None = None
         #: Databases with changed keys, in the order of their first change.
         self.changed: list[Database] = []
+        #: For `Database.unapplied`. An item must be dropped when its database's batch is emptied.
+        self.unapplied: dict[Database, UnappliedWrites] = {}
         #: Changed keys that blocked clients wait for, in order.
         self.ready: OrderedDict[Place, None] = OrderedDict()
         #: Shards of dropped caches, which are freed in slices.
@@ -659,6 +676,7 @@ class KeyspaceState:
             database.changed.clear()
             self.changed.remove(database)
         database.batch.clear()
+        self.unapplied.pop(database, None)
 
     def note_deleted(self, database: Database, key: bytes) -> None:
         """Records that a cached key is deleted, so that it does not count towards `maxmemory`."""

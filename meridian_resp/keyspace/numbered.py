@@ -105,7 +105,7 @@ class NamedRecord:
         if entries != self.entries:
             records, record = self._batch.entries, self._record(entries)
             if self._restore in self._undo:  # a tick needs only its last record
-                records[[key for key, _ in records].index(self._key)] = self._key, record
+                self._batch.replace([key for key, _ in records].index(self._key), record)
             else:
                 self._stored = self.entries
                 self._undo.append(self._restore)
@@ -219,13 +219,13 @@ class NumberedDatabases:
         """Replaces the position as part of this tick."""
         before, self.position, entries = self.position, position, self.batch.entries
         self._state.version += 1
-        entry = POSITION_KEY, encode_position(self._state.version, position)
+        record = encode_position(self._state.version, position)
         if self._restore_position in self._undo:  # a tick needs only its last record
-            entries[self._position_at] = entry
+            self.batch.replace(self._position_at, record)
         else:
             self._stored_position, self._position_at = before, len(entries)
             self._undo.append(self._restore_position)
-            entries.append(entry)
+            entries.append((POSITION_KEY, record))
 
     def _renew_position(self, position: Position) -> None:
         """Writes the position with the first write of a client, and with each new ceiling.

@@ -225,5 +225,6 @@ class Partitions:
                 database.logged_counts = counts
                 database.is_flushed = False
                 database.batch = WriteBatch()
+        state.unapplied.clear()
         state.long_bytes = 0
         return writes

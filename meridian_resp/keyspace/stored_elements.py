@@ -19,8 +19,8 @@ from sortedcontainers import SortedDict
 from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps, finish
 from storage.errors import CorruptionError
 from storage.key_order import STEP_KEYS
-from storage.keys import element_prefix
-from storage.read_view import merge_newest
+from storage.keys import after_prefix, element_prefix
+from storage.read_view import merge_newest, overlay_of
 from storage.records import HEADER_BYTES, Record, RecordType, encode_record, encode_tombstone
 
 if TYPE_CHECKING:
@@ -123,13 +123,8 @@ class StoredElements:
     def record_unapplied(self) -> None:
         """Adds to the overlay what was written before this object existed."""
         prefix = self._prefix
-        self.record(
-            [
-                (key[len(prefix) :], _payload_of(record))
-                for key, record in self.database.unapplied().entries
-                if key.startswith(prefix)
-            ]
-        )
+        records = overlay_of(self.database.unapplied(), prefix, after_prefix(prefix))
+        self.record([(key[len(prefix) :], _payload_of(record)) for key, record in records])
         self.take_changes()
 
     def take_changes(self) -> list[_Change]:

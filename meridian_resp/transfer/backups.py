@@ -42,10 +42,10 @@ from storage.backups import LogPosition
 from storage.errors import CorruptionError
 from storage.group_state import Slots
 from storage.keys import DRAFT_MARKER, element_prefix
+from storage.read_view import merge_newest
 from storage.records import (
     HAS_GENERATION,
     HEADER_BYTES,
-    WriteBatch,
     decode_record,
     encode_record,
     is_tombstone,
@@ -263,15 +263,13 @@ def _checking(
     store: Store, database: Database, prefix: bytes, unloaded: Unloaded, last: list[Element]
 ) -> Steps[None]:
     """Checks the elements of the draft with this prefix, if there is one, and the last ones."""
-    batch = WriteBatch()
-    batch.entries += element_records(prefix, last, 0)
-    records = iter(sorted(dict(batch.entries).items()))
+    records = iter(sorted(dict(element_records(prefix, last, 0)).items()))
     if prefix:
         start = prefix + ALL_ELEMENTS[0]
         while store.prepare_scan(start):
             yield
-        batch.entries[:0] = database.unapplied().entries
-        records = store.scan(start, prefix + _AFTER_SUFFIXES, batch)
+        earlier = store.scan(start, prefix + _AFTER_SUFFIXES, database.unapplied())
+        records = merge_newest([records, earlier])
     check, skipped = ElementCheck(unloaded), len(prefix)
     length = slice_length(unloaded.count, unloaded.content_bytes)
     while True:

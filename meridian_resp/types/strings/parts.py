@@ -15,7 +15,8 @@ from meridian_resp.keyspace import pages
 from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.keyspace.pages import PagedString, PagedView
 from meridian_resp.keyspace.values import Entry, Live
-from storage.keys import element_prefix
+from storage.keys import after_prefix, element_prefix
+from storage.read_view import overlay_of
 from storage.records import HEADER_BYTES, RecordType
 
 if TYPE_CHECKING:
@@ -149,6 +150,6 @@ def _is_applied(database: Database, entry: Entry, prefix: bytes) -> bool:
     if not isinstance(unloaded, Unloaded):
         return False
     if not unloaded.is_applied:
-        records = database.unapplied().entries
-        unloaded.is_applied = not any(key.startswith(prefix) for key, _ in records)
+        records = overlay_of(database.unapplied(), prefix, after_prefix(prefix))
+        unloaded.is_applied = next(records, None) is None
     return unloaded.is_applied

@@ -191,7 +191,7 @@ def test_randomkey_finds_a_key_that_is_renamed_after_each_slice() -> None:
 def test_a_search_in_a_transaction_does_not_start_a_scan_per_slice(
     command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each scan of storage sorts the changes of the tick."""
+    """Each scan of storage seeks in all tables."""
     runner = CommandRunner(after_deletions().store)
     starts, scan_keys = itertools.count(), runner.store.scan_keys
 

@@ -225,3 +225,37 @@ def test_partitions_that_open_together_move_versions_by_1_ms_at_most(node: Node)
         node.partitions.close(node.databases[0])
         node.lead(0)
     assert state.version >> VERSION_COUNTER_BITS <= NOW_MS + 61
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_records_are_current_whenever_the_log_is_applied(node: Node, seed: int) -> None:
+    rng, model = Random(seed), {b"%d" % number: b"first" for number in range(10)}
+    for step in range(1000):
+        key = rng.choice(list(model))
+        match rng.randrange(30):
+            case 0 | 1:
+                node.append()
+            case 2:
+                node.apply()
+            case number if number < 15:
+                model[key] = b"<%d>" % step
+                node.put(key, model[key])
+        database = node.keyspace.state.find_database(0, key)
+        assert database is not None
+        assert (database.newest_record(database.storage_key(key)) or b"").endswith(model[key])
+
+
+def test_the_reads_of_a_tick_decode_each_unapplied_entry_once(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decoded: list[bytes] = []
+    monkeypatch.setattr(
+        "meridian_resp.keyspace.database.decode_effects",
+        lambda entry: decoded.append(entry) or decode_effects(entry),
+    )
+    for number in range(1, 20):
+        node.put(b"new%d" % number, b"")
+        assert len(node.all_keys()) == 100 + number
+    assert len(decoded) == len(node.logs)
+    node.append()
+    assert not node.keyspace.state.unapplied
