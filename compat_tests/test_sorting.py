@@ -72,7 +72,8 @@ def test_unsorted_order(both: Both) -> None:
     both.do("ZADD", "zset", 1, "b", 2, "c", 3, "a", 4, "d")
     both.do("SADD", "set", "b", "c", "a", "d")
     for key in ("list", "zset"):
-        for options in ((), ("DESC",), ("LIMIT", 1, 2), ("DESC", "LIMIT", 1, 2), ("ALPHA",)):
+        limits = [("LIMIT", offset, count) for offset in (-1, 1, 3, 9) for count in (-1, 0, 1, 9)]
+        for options in ((), ("DESC",), ("ALPHA",), *limits, *[("DESC", *one) for one in limits]):
             both.do("SORT", key, "BY", "nosort", *options)
             both.do("SORT", key, "BY", "nosort", *options, "GET", "#", "STORE", "result")
             both.do("LRANGE", "result", 0, -1)

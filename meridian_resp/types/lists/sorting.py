@@ -96,6 +96,11 @@ class Request:
     is_replayed: bool = False
     destination: bytes | None = None
 
+    @property
+    def keeps_order(self) -> bool:
+        """Whether BY turns sorting off, as with `BY nosort`."""
+        return self.by is not None and not _has_star(self.by)
+
 
 @command(
     "SORT", arity=-2, flags=Flag.WRITE | Flag.DENYOOM | Flag.MOVABLEKEYS, group=Group.GENERIC,
@@ -181,7 +186,7 @@ def _read_options(context: Context, arguments: list[bytes], *, may_store: bool) 
                 request.destination = values[0]
             case b"BY":
                 # As in Redis, a later pattern does not turn sorting on again.
-                if request.by is None or _has_star(request.by):
+                if not request.keeps_order:
                     request.by = values[0]
             case b"GET":
                 request.patterns.append(values[0])
@@ -207,9 +212,13 @@ def _values(
     context: Context, value: List | Set | SortedSet | None, request: Request
 ) -> list[bytes | None]:
     """Returns the elements or values that the command returns or stores."""
-    elements = _sorted_elements(context, value, request)
-    start = max(request.offset, 0)
-    found = elements[start : start + request.limit if request.limit >= 0 else None]
+    size = 0 if value is None else len(value)
+    start = min(max(request.offset, 0), size)
+    stop = min(start + request.limit, size) if request.limit >= 0 else size
+    if request.keeps_order and isinstance(value, (List, SortedSet)):
+        found = _in_own_order(value, start, stop, backwards=request.is_descending)
+    else:
+        found = _sorted_elements(context, value, request)[start:stop]
     if not request.patterns:
         return list(found)
     named = (
@@ -255,13 +264,10 @@ def _sorted_elements(
     if value is None:
         return []
     by, is_text, backwards = request.by, request.is_text, request.is_descending
-    if by is not None and not _has_star(by):
-        # The elements keep their order. A set has no order, so it is sorted for STORE and for
-        # scripts.
-        if not isinstance(value, Set):
-            return _in_own_order(value, backwards=backwards)
+    if request.keeps_order:
+        # A set has no order, so it is sorted for STORE and for scripts.
         if request.destination is None and not context.server.scripts.is_running:
-            return list(value.members)
+            return _elements(value)
         by, is_text = None, True
     elements = _elements(value)
     keys = elements if by is None else _weights(context, by, elements)
@@ -309,11 +315,16 @@ def _weights(context: Context, pattern: bytes, elements: list[bytes]) -> list[by
     return [first.setdefault(one, _named_value(context, pattern, one)) for one in elements]
 
 
-def _in_own_order(value: List | SortedSet, *, backwards: bool) -> list[bytes]:
+def _in_own_order(
+    value: List | SortedSet, start: int, stop: int, *, backwards: bool
+) -> list[bytes]:
+    """Returns a range of elements without copying the others."""
+    if backwards:
+        start, stop = len(value) - stop, len(value) - start
     if isinstance(value, List):
-        elements = list(value.elements)
+        elements = value.elements.part(start, stop)
     else:
-        elements = [key[SCORE_BYTES:] for key in value.order]
+        elements = [key[SCORE_BYTES:] for key in value.between(start, stop)]
     return elements[::-1] if backwards else elements
 
 
