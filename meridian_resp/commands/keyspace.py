@@ -54,9 +54,9 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
 @command(
     "SCAN", arity=-2, flags=Flag.READONLY, group=Group.GENERIC, since="2.8.0",
     summary="Returns some of the keys, and the cursor for the next call.",
-    complexity="O(COUNT + S) per call, where S is the number of keys in the current slot,"
-    " including deleted ones until compaction drops them; other clients are served at the same"
-    " time.",
+    complexity="O(COUNT) per call, and O(S) for a call that enters a slot with S keys, including"
+    " deleted ones until compaction drops them; other clients are served at the same time. A slot"
+    " is read again for each 16 MB of key names, and after a pause of a minute.",
     categories=["@keyspace"],
     arguments=[
         integer("cursor"),

@@ -32,6 +32,7 @@ from meridian_resp.keyspace.jobs import Jobs, NotInMemory, Steps
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.on_disk import Need, OnDisk
 from meridian_resp.keyspace.pages import PagedString
+from meridian_resp.keyspace.slot_listings import SlotListings
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import live_of, plain_header, renew_if_due, write_entry
 from meridian_resp.keyspace.values import (
@@ -462,6 +463,7 @@ class Database:
     def drop_cache(self) -> list[dict[bytes, Live]]:
         """Empties the cache and returns the old shards, which the caller frees in slices."""
         self.state.jobs.cancel(self)
+        self.state.listings.clear()
         self.missing_since.clear()
         old = [shard for shard in self.hot + self.cold if shard]
         self.cache_bytes = 0
@@ -523,6 +525,7 @@ class KeyspaceState:
         #: Whether this tick has changed the number of keys, or of those that expire.
         self.has_new_counts = False
         self.jobs: Jobs[Database] = Jobs()
+        self.listings = SlotListings()
         #: The databases that clients can select.
         self.databases: list[Database] = []
         #: The databases with cached values.

@@ -298,6 +298,7 @@ class NumberedDatabases:
     def undo_tick(self) -> None:
         """Undoes everything since the last commit. None of it is in storage."""
         self.undone_ticks += 1
+        self._state.listings.clear()
         changed: dict[tuple[int, bytes], None] = {}
         for storage_key, _ in self.batch.entries:
             if not is_system_key(storage_key):

@@ -19,6 +19,7 @@ from typing import Final
 from meridian_resp.keyspace.database import SHARDS, Database, KeyspaceState
 from meridian_resp.keyspace.jobs import Steps, finish
 from meridian_resp.keyspace.kinds import Kind
+from meridian_resp.keyspace.slot_listings import HASH_END, SlotListing
 from meridian_resp.keyspace.store import Store
 from meridian_resp.keyspace.value_records import has_expiring_fields, key_expiry_of, live_of
 from meridian_resp.keyspace.values import is_living
@@ -40,6 +41,11 @@ EXAMINED_MAX: Final = 10_000
 SLICE_RECORDS: Final = 200
 #: Records or cached keys per slice of SCAN and RANDOMKEY. Most calls should need only one slice.
 _SEARCHED_MAX: Final = 1000
+#: SCAN makes a listing of a slot that has more keys than this, and needs more than `_REREADS_MAX`
+#: calls. Looking up a listed name costs as much as reading several records in order.
+_UNLISTED_KEYS_MAX = 100
+_REREADS_MAX: Final = 4
+_LOOKUPS_PER_SLICE: Final = 100
 _PREPARATIONS_MAX: Final = 400
 #: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
 #: proportional to the number of empty slots before it.
@@ -56,24 +62,26 @@ def _next_slot(storage_key: bytes) -> bytes | None:
     return _slot_bytes(slot) if slot < SLOT_COUNT else None
 
 
-def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int, bool]]:
-    """Yields (storage key, user key, type, exists) for every record from a storage key on.
+def _walk(
+    database: Database, start: bytes, end: bytes = SYSTEM_PREFIX
+) -> Iterator[tuple[bytes, bytes, int, bool]]:
+    """Yields (storage key, user key, type, exists) for every record in `[start, end)`.
 
     Records of other databases and tombstones are included, with an empty user key and False, so
     that the caller can limit its work.
     """
-    for part, first, end in database.parts(start, SYSTEM_PREFIX):
+    for part, first, last in database.parts(start, end):
         if part.may_have_keys:  # do not read the records of a flushed database
-            yield from _walk_part(part, first, end)
+            yield from _classify(part, part.scan(first, last))
 
 
-def _walk_part(
-    database: Database, start: bytes, end: bytes
+def _classify(
+    database: Database, records: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes, int, bool]]:
     state = database.state
     wanted = database.keyspace_id.to_bytes(4)
     now_ms = state.now_ms
-    for key, record in database.scan(start, end):
+    for key, record in records:
         flags = record[0]
         if key[2:PREFIX_BYTES] != wanted or flags & TOMBSTONE:
             yield key, b"", -1, False
@@ -107,27 +115,53 @@ def scan(
     Keys with equal hashes are returned together, so there may be more than `count`. There may be
     fewer or none if many records were skipped. Expired keys are deleted by effects.
 
-    A call reads whole slots, including their tombstones. Only a full slot takes several slices.
+    A call reads whole slots, including their tombstones. Only a crowded slot takes several slices.
+    The calls that continue in it use its listing (slot_listings.py).
     """
-    slot, bound = cursor >> 32, cursor & 0xFFFFFFFF
+    slot, bound = divmod(cursor, HASH_END)
     if slot >= SLOT_COUNT:
         return 0, []
+    listings = database.state.listings.by_slot
     found: list[tuple[bytes, int]] = []
+    listing = _find_listing(database, slot, bound)
+    if listing is None or not listing.is_complete:
+        cursor, is_crowded = yield from _scan_slots(database, cursor, count, found, may_pause)
+        is_entering = not bound or cursor // HASH_END != slot
+        slot, bound = divmod(cursor, HASH_END)
+        if is_entering and bound:
+            listings.pop((database.index, slot), None)
+        if not is_crowded:
+            return cursor, found
+        listing = yield from _list_slot(database, slot, bound)
+    listing.used_at_ms = database.state.now_ms
+    bound = yield from _take_listed(database, listing, bound, count, found)
+    if bound == HASH_END:
+        listings.pop((database.index, slot), None)
+    return (slot * HASH_END + bound) % (SLOT_COUNT * HASH_END), found
+
+
+def _scan_slots(
+    database: Database, cursor: int, count: int, found: list[tuple[bytes, int]], may_pause: bool
+) -> Steps[tuple[int, bool]]:
+    """Adds keys to `found`; returns the next cursor, and whether its slot needs a listing."""
+    slot, bound = divmod(cursor, HASH_END)
     in_slot: list[tuple[int, bytes, int]] = []
-    current, examined = slot, 0
+    current, examined, alive = slot, 0, 0
+    alive_max = max(_UNLISTED_KEYS_MAX, _REREADS_MAX * count)
     start = _slot_bytes(slot)
     while True:
         pause_at = examined + _SEARCHED_MAX
         for storage_key, key, kind, is_alive in _walk(database, start):
             at = storage_key[0] << 8 | storage_key[1]
             if at != current:
-                cursor = _take(in_slot, found, count, current)
-                if cursor:
-                    return cursor, found
+                if following := _take(in_slot, found, count, current):
+                    return following, False
                 if len(found) >= count or examined >= EXAMINED_MAX:
-                    return at << 32, found
-                in_slot, current, pause_at = [], at, examined + _SEARCHED_MAX
+                    return at << 32, False
+                in_slot, current, pause_at, alive = [], at, examined + _SEARCHED_MAX, 0
             if is_alive:
+                if (alive := alive + 1) > alive_max:
+                    return max(cursor, at << 32), True
                 order = zlib.crc32(key)
                 if at != slot or order >= bound:
                     in_slot.append((order, key, kind))
@@ -136,8 +170,69 @@ def scan(
                 start = after_prefix(storage_key)
                 break
         else:
-            return _take(in_slot, found, count, current), found
+            return _take(in_slot, found, count, current), False
         yield
+
+
+def _find_listing(database: Database, slot: int, bound: int) -> SlotListing | None:
+    """Returns the listing for a scan that continues in a slot. It may be incomplete."""
+    listing = database.state.listings.by_slot.get((database.index, slot))
+    if not bound or listing is None or listing.source != (database, database.keyspace_id):
+        return None
+    return listing if listing.start <= bound < listing.end else None
+
+
+def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
+    """Reads the names of a slot's keys from the hash `bound` on."""
+    state, place = database.state, (database.index, slot)
+    listing = SlotListing((database, database.keyspace_id), bound, state.now_ms)
+    # It is stored before the first read, so that a scan that begins meanwhile can drop it. If it
+    # replaced a suitable one, two scans could keep each other from completing any.
+    if _find_listing(database, slot, bound) is None:
+        state.listings.by_slot[place] = listing
+    start, end = _slot_bytes(slot), _slot_bytes(slot + 1)
+    try:
+        while True:
+            records = list(itertools.islice(_walk(database, start, end), _SEARCHED_MAX))
+            for _, key, _, is_alive in records:
+                if is_alive:
+                    listing.add(key)
+            listing.used_at_ms = state.now_ms
+            if len(records) < _SEARCHED_MAX:
+                listing.is_complete = True
+                state.listings.trim(state.now_ms)
+                return listing
+            start = after_prefix(records[-1][0])
+            yield
+    finally:
+        if not listing.is_complete and state.listings.by_slot.get(place) is listing:
+            del state.listings.by_slot[place]
+
+
+def _take_listed(
+    database: Database,
+    listing: SlotListing,
+    bound: int,
+    count: int,
+    found: list[tuple[bytes, int]],
+) -> Steps[int]:
+    """Adds the next listed keys that still exist to `found`; returns the hash to continue at."""
+    state, room, previous = database.state, max(count - len(found), 1), -1
+    for taken, (order, key) in enumerate(listing.names(bound)):
+        if taken >= room and order != previous:
+            return order
+        if taken and not taken % _LOOKUPS_PER_SLICE:
+            yield
+        previous = order
+        # A lookup in the cache would change the order of eviction.
+        if (part := state.find_database(database.index, key)) is not None:
+            state.write_changes()
+            storage_key = part.storage_key(key)
+            if record := part.newest_record(storage_key):
+                ((_, _, kind, is_alive),) = _classify(part, [(storage_key, record)])
+                if is_alive:
+                    found.append((key, kind))
+    return listing.end
 
 
 def _take(
@@ -300,7 +395,7 @@ def _walk_expected(
     """Like `_walk`, for those of `parts` whose count of keys is not 0."""
     for part, first, end in parts:
         if part.expects_keys:
-            yield from _walk_part(part, first, end)
+            yield from _classify(part, part.scan(first, end))
 
 
 def _key_near(database: Database, rng: random.Random, start: bytes) -> bytes | None:

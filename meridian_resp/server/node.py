@@ -483,6 +483,7 @@ class Node:
         if self.keyspace.ready:
             self.output.request_tick()  # awaited keys changed while writes were refused or paused
         self.keyspace.trim_if_idle()
+        self.keyspace.state.listings.trim(self.io.wall_ms())
         self.value_loading.resume()
 
     def _each_second(self, now_s: float) -> None:

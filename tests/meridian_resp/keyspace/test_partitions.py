@@ -259,3 +259,17 @@ def test_the_reads_of_a_tick_decode_each_unapplied_entry_once(
     assert len(decoded) == len(node.logs)
     node.append()
     assert not node.keyspace.state.unapplied
+
+
+def test_a_scan_finds_the_keys_that_another_leader_has_added_to_a_slot(node: Node) -> None:
+    whole, names = node.partitions.whole, {b"{b}%d" % number for number in range(300)}
+    for key in names:
+        node.put(key, b"")
+    node.append()
+    node.apply()
+    cursor, _ = finish(scan(whole, slot_of(b"b") << 32, 1))
+    key_of = node.databases[0].storage_key
+    node.partitions.close(node.partitions.led[0])
+    node.store.records[key_of(b"{b}new")] = node.store.records[key_of(b"{b}0")]
+    node.lead(0)
+    assert b"{b}new" in dict(finish(scan(whole, cursor, 1000))[1])

@@ -1,0 +1,91 @@
+"""Keeps the key names of a crowded slot between the calls of SCAN (scanning.py).
+
+Within a slot, SCAN returns keys in the order of their hashes, but storage has them by name. If
+each call read the slot again, a scan of keys with one hash tag would take quadratic time.
+
+A listing is not updated. That is correct for a scan that began before the listing: SCAN need not
+return newer keys, and it looks up each name before it returns it. So a scan that enters a slot and
+stops in it must drop the slot's listing. Any listing may be dropped at any time.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+HASH_END: Final = 1 << 32
+#: If the names need more, a listing covers only a part of the hashes.
+LISTING_BYTES_MAX = 16 << 20
+IDLE_MS_MAX: Final = 60_000
+_TOTAL_BYTES_MAX: Final = 32 << 20
+_LISTINGS_MAX: Final = 32
+#: There are 4096 buckets, so sorting one takes a fraction of a millisecond for a million keys.
+_BUCKET_SHIFT: Final = 20
+_LENGTH_BYTES: Final = 4
+
+
+class SlotListing:
+    """The names of a slot's keys with hashes from `start` up to but not including `end`.
+
+    The names are packed into few objects, so freeing a listing causes no pause.
+
+    Attributes:
+        source: identifies the records that are listed.
+    """
+
+    def __init__(self, source: object, start: int, now_ms: int) -> None:
+        self.source = source
+        self.start, self.end = start, HASH_END
+        self.used_at_ms = now_ms
+        self.size_bytes = 0
+        self.is_complete = False
+        self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
+
+    def add(self, key: bytes) -> None:
+        """Adds a name if its hash is covered. Lowers `end` if the listing becomes too large."""
+        order = zlib.crc32(key)
+        if not self.start <= order < self.end:
+            return
+        self._buckets[order >> _BUCKET_SHIFT] += len(key).to_bytes(_LENGTH_BYTES) + key
+        self.size_bytes += _LENGTH_BYTES + len(key)
+        while self.size_bytes > LISTING_BYTES_MAX and len(self._buckets) > 1:
+            self.end -= 1 << _BUCKET_SHIFT
+            self.size_bytes -= len(self._buckets.pop(self.end >> _BUCKET_SHIFT, b""))
+
+    def names(self, start: int) -> Iterator[tuple[int, bytes]]:
+        """Yields (hash, name) in order, from the hash `start` on."""
+        for number in range(start >> _BUCKET_SHIFT, self.end >> _BUCKET_SHIFT):
+            if number in self._buckets:
+                pairs = [(zlib.crc32(key), key) for key in _unpack(bytes(self._buckets[number]))]
+                yield from sorted([pair for pair in pairs if pair[0] >= start])
+
+
+class SlotListings:
+    """The recently used listings of a node, by (database number, slot)."""
+
+    def __init__(self) -> None:
+        self.by_slot: dict[tuple[int, int], SlotListing] = {}
+
+    def trim(self, now_ms: int) -> None:
+        """Drops idle listings, and the least recently used ones above the limits."""
+        newest_first = sorted(self.by_slot.items(), key=lambda item: item[1].used_at_ms)[::-1]
+        size = 0
+        for count, (place, listing) in enumerate(newest_first, 1):
+            size += listing.size_bytes
+            is_idle = abs(now_ms - listing.used_at_ms) > IDLE_MS_MAX
+            if is_idle or count > _LISTINGS_MAX or size > _TOTAL_BYTES_MAX:
+                del self.by_slot[place]
+
+    def clear(self) -> None:
+        """Must be called if deletions are undone, or a partition is no longer read here."""
+        self.by_slot.clear()
+
+
+def _unpack(packed: bytes) -> Iterator[bytes]:
+    end = 0
+    while end < len(packed):
+        start = end + _LENGTH_BYTES
+        end = start + int.from_bytes(packed[end:start])
+        yield packed[start:end]
