@@ -54,9 +54,9 @@ _CURSOR = re.compile(rb"([+-]?)([0-9]+)|")
 @command(
     "SCAN", arity=-2, flags=Flag.READONLY, group=Group.GENERIC, since="2.8.0",
     summary="Returns some of the keys, and the cursor for the next call.",
-    complexity="O(COUNT) per call, and O(S) for a call that enters a slot with S keys, including"
-    " deleted ones until compaction drops them; other clients are served at the same time. A slot"
-    " is read again for each 16 MB of key names, and after a pause of a minute.",
+    complexity="O(COUNT + S) per call, where S is the number of records in the current slot,"
+    " including deleted keys until compaction drops them; other clients are served at the same"
+    " time. Further calls in a slot with many keys usually take O(COUNT).",
     categories=["@keyspace"],
     arguments=[
         integer("cursor"),
@@ -78,8 +78,8 @@ def scan_keys(context: Context, arguments: list[bytes]) -> Outcome:
 def _begin(context: Context, search: Callable[[bool], Steps[Reply]]) -> Outcome:
     """Runs the first slice; returns the reply if that was the only one.
 
-    The argument of `search` says whether it may pause while it reads storage. In a transaction or
-    script, a pause would serve no other client, and each slice would seek in all tables again.
+    The argument of `search` says whether pauses in reading storage are useful. In a transaction
+    or script, a pause serves no other client, and the next slice seeks in all tables again.
     """
     steps = search(not context.server.is_in_transaction)
     try:

@@ -463,7 +463,7 @@ class Database:
     def drop_cache(self) -> list[dict[bytes, Live]]:
         """Empties the cache and returns the old shards, which the caller frees in slices."""
         self.state.jobs.cancel(self)
-        self.state.listings.clear()
+        self.state.listings.drop_database(self.index)
         self.missing_since.clear()
         old = [shard for shard in self.hot + self.cold if shard]
         self.cache_bytes = 0

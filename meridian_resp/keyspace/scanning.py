@@ -4,7 +4,7 @@ Storage is ordered by slot, so keys are visited slot by slot. Within a slot, SCA
 32-bit hash. Its cursor is `slot << 32 | hash`; all keys below it have been visited. The cursor
 depends only on the keys, so it remains valid after restarts, flushes and changes of the data. A
 key that exists during the whole scan is returned, and returned once, unless it is deleted and
-created again.
+created again. That needs all calls to go to the current leader or primary, or to one replica.
 """
 
 from __future__ import annotations
@@ -44,8 +44,9 @@ _SEARCHED_MAX: Final = 1000
 #: SCAN makes a listing of a slot that has more keys than this, and needs more than `_REREADS_MAX`
 #: calls. Looking up a listed name costs as much as reading several records in order.
 _UNLISTED_KEYS_MAX = 100
-_REREADS_MAX: Final = 4
-_LOOKUPS_PER_SLICE: Final = 100
+_REREADS_MAX = 12
+#: A listing is outdated if a call finds this many more deleted keys than existing ones.
+_MISSES_MAX = 1000
 _PREPARATIONS_MAX: Final = 400
 #: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
 #: proportional to the number of empty slots before it.
@@ -121,22 +122,20 @@ def scan(
     slot, bound = divmod(cursor, HASH_END)
     if slot >= SLOT_COUNT:
         return 0, []
-    listings = database.state.listings.by_slot
+    listings = database.state.listings
     found: list[tuple[bytes, int]] = []
-    listing = _find_listing(database, slot, bound)
-    if listing is None or not listing.is_complete:
+    listing = listings.find(database.index, database.keyspace_id, slot, bound) if bound else None
+    if listing is None:
         cursor, is_crowded = yield from _scan_slots(database, cursor, count, found, may_pause)
         is_entering = not bound or cursor // HASH_END != slot
         slot, bound = divmod(cursor, HASH_END)
-        if is_entering and bound:
-            listings.pop((database.index, slot), None)
+        if is_entering and (bound or is_crowded):
+            listings.drop_slot(database.index, slot)
         if not is_crowded:
             return cursor, found
         listing = yield from _list_slot(database, slot, bound)
     listing.used_at_ms = database.state.now_ms
     bound = yield from _take_listed(database, listing, bound, count, found)
-    if bound == HASH_END:
-        listings.pop((database.index, slot), None)
     return (slot * HASH_END + bound) % (SLOT_COUNT * HASH_END), found
 
 
@@ -174,22 +173,12 @@ def _scan_slots(
         yield
 
 
-def _find_listing(database: Database, slot: int, bound: int) -> SlotListing | None:
-    """Returns the listing for a scan that continues in a slot. It may be incomplete."""
-    listing = database.state.listings.by_slot.get((database.index, slot))
-    if not bound or listing is None or listing.source != (database, database.keyspace_id):
-        return None
-    return listing if listing.start <= bound < listing.end else None
-
-
 def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
     """Reads the names of a slot's keys from the hash `bound` on."""
-    state, place = database.state, (database.index, slot)
-    listing = SlotListing((database, database.keyspace_id), bound, state.now_ms)
-    # It is stored before the first read, so that a scan that begins meanwhile can drop it. If it
-    # replaced a suitable one, two scans could keep each other from completing any.
-    if _find_listing(database, slot, bound) is None:
-        state.listings.by_slot[place] = listing
+    state = database.state
+    listing = SlotListing(database.index, database.keyspace_id, slot, bound, state.now_ms)
+    # It is stored before the first read, so that a scan that begins meanwhile can drop it.
+    state.listings.kept.append(listing)
     start, end = _slot_bytes(slot), _slot_bytes(slot + 1)
     try:
         while True:
@@ -205,8 +194,8 @@ def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
             start = after_prefix(records[-1][0])
             yield
     finally:
-        if not listing.is_complete and state.listings.by_slot.get(place) is listing:
-            del state.listings.by_slot[place]
+        if not listing.is_complete:
+            state.listings.discard(listing)
 
 
 def _take_listed(
@@ -217,11 +206,15 @@ def _take_listed(
     found: list[tuple[bytes, int]],
 ) -> Steps[int]:
     """Adds the next listed keys that still exist to `found`; returns the hash to continue at."""
-    state, room, previous = database.state, max(count - len(found), 1), -1
+    state, previous = database.state, -1
     for taken, (order, key) in enumerate(listing.names(bound)):
-        if taken >= room and order != previous:
-            return order
-        if taken and not taken % _LOOKUPS_PER_SLICE:
+        if taken and order != previous:
+            if len(found) >= count:
+                return order
+            if taken > _MISSES_MAX + 2 * len(found):
+                state.listings.discard(listing)
+                return order
+        if taken and not taken % SLICE_RECORDS:
             yield
         previous = order
         # A lookup in the cache would change the order of eviction.
@@ -232,6 +225,7 @@ def _take_listed(
                 ((_, _, kind, is_alive),) = _classify(part, [(storage_key, record)])
                 if is_alive:
                     found.append((key, kind))
+    state.listings.discard(listing)
     return listing.end
 
 

@@ -5,7 +5,8 @@ each call read the slot again, a scan of keys with one hash tag would take quadr
 
 A listing is not updated. That is correct for a scan that began before the listing: SCAN need not
 return newer keys, and it looks up each name before it returns it. So a scan that enters a slot and
-stops in it must drop the slot's listing. Any listing may be dropped at any time.
+stops in it must drop the slot's listings. A new leader or primary has none, because the scans that
+it continues began elsewhere. Any listing may be dropped at any time.
 """
 
 from __future__ import annotations
@@ -30,13 +31,12 @@ class SlotListing:
     """The names of a slot's keys with hashes from `start` up to but not including `end`.
 
     The names are packed into few objects, so freeing a listing causes no pause.
-
-    Attributes:
-        source: identifies the records that are listed.
     """
 
-    def __init__(self, source: object, start: int, now_ms: int) -> None:
-        self.source = source
+    def __init__(self, index: int, keyspace_id: int, slot: int, start: int, now_ms: int) -> None:
+        #: The number of the database, and its keyspace id.
+        self.index, self.keyspace_id = index, keyspace_id
+        self.slot = slot
         self.start, self.end = start, HASH_END
         self.used_at_ms = now_ms
         self.size_bytes = 0
@@ -63,24 +63,40 @@ class SlotListing:
 
 
 class SlotListings:
-    """The recently used listings of a node, by (database number, slot)."""
+    """The recently used listings of a node. A slot may have several, for different hashes."""
 
     def __init__(self) -> None:
-        self.by_slot: dict[tuple[int, int], SlotListing] = {}
+        self.kept: list[SlotListing] = []
+
+    def find(self, index: int, keyspace_id: int, slot: int, bound: int) -> SlotListing | None:
+        """Returns a complete listing that covers the hash `bound`."""
+        for one in self.kept:
+            is_same = (one.index, one.keyspace_id, one.slot) == (index, keyspace_id, slot)
+            if is_same and one.is_complete and one.start <= bound < one.end:
+                return one
+        return None
+
+    def discard(self, listing: SlotListing) -> None:
+        self.kept = [one for one in self.kept if one is not listing]
+
+    def drop_slot(self, index: int, slot: int) -> None:
+        self.kept = [one for one in self.kept if (one.index, one.slot) != (index, slot)]
+
+    def drop_database(self, index: int) -> None:
+        self.kept = [one for one in self.kept if one.index != index]
+
+    def clear(self) -> None:
+        """Must be called if deletions are undone, or a replica becomes a primary."""
+        self.kept = []
 
     def trim(self, now_ms: int) -> None:
         """Drops idle listings, and the least recently used ones above the limits."""
-        newest_first = sorted(self.by_slot.items(), key=lambda item: item[1].used_at_ms)[::-1]
-        size = 0
-        for count, (place, listing) in enumerate(newest_first, 1):
-            size += listing.size_bytes
-            is_idle = abs(now_ms - listing.used_at_ms) > IDLE_MS_MAX
-            if is_idle or count > _LISTINGS_MAX or size > _TOTAL_BYTES_MAX:
-                del self.by_slot[place]
-
-    def clear(self) -> None:
-        """Must be called if deletions are undone, or a partition is no longer read here."""
-        self.by_slot.clear()
+        newest_first = sorted(self.kept, key=lambda one: one.used_at_ms)[::-1]
+        self.kept, size = [], 0
+        for one in newest_first[:_LISTINGS_MAX]:
+            size += one.size_bytes
+            if abs(now_ms - one.used_at_ms) <= IDLE_MS_MAX and size <= _TOTAL_BYTES_MAX:
+                self.kept.append(one)
 
 
 def _unpack(packed: bytes) -> Iterator[bytes]:

@@ -232,6 +232,7 @@ class PrimaryLink:
         changes = self._context.keyspace.state.changes
         self._link = None if primary is None else _Link(primary, own, changes, down_at_s)
         self._context.keyspace.state.keeps_expired = self._keeps_expired if primary else None
+        self._context.keyspace.state.listings.clear()
         self._tell_conditions()
         self._wakeup.ring()
 

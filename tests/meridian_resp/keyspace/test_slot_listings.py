@@ -92,7 +92,9 @@ def test_overlapping_scans_return_each_lasting_key_once(
     rng = Random(seed)
     monkeypatch.setattr(scanning, "_UNLISTED_KEYS_MAX", 5)
     monkeypatch.setattr(scanning, "_SEARCHED_MAX", rng.choice([7, 1000]))
-    monkeypatch.setattr(scanning, "_LOOKUPS_PER_SLICE", 3)
+    monkeypatch.setattr(scanning, "SLICE_RECORDS", 3)
+    monkeypatch.setattr(scanning, "_REREADS_MAX", 4)
+    monkeypatch.setattr(scanning, "_MISSES_MAX", rng.choice([0, 1000]))
     monkeypatch.setattr(slot_listings, "LISTING_BYTES_MAX", rng.choice([200, 10_000]))
     names = names_of(80) + names_of(30, b"\0") + [b"a", b"b", b"c"]
     runner, present = with_keys(names[::2]), set(names[::2])
@@ -162,12 +164,12 @@ def test_listings_are_limited_and_dropped_when_unused(monkeypatch: pytest.Monkey
     monkeypatch.setattr(slot_listings, "LISTING_BYTES_MAX", 1000)
     runner = with_keys(names := names_of(500))
     scan, state = begun(runner), runner.keyspace.state
-    (listing,) = state.listings.by_slot.values()
+    (listing,) = state.listings.kept
     assert 0 < sum(len(name) for _, name in listing.names(0)) < 1000
     state.listings.trim(state.now_ms + slot_listings.IDLE_MS_MAX + 1)
-    assert not state.listings.by_slot
+    assert not state.listings.kept
     assert finish(scan.steps) == sorted(names)
-    assert not state.listings.by_slot
+    assert not state.listings.kept
 
 
 def test_a_scan_continues_with_the_keys_of_a_swapped_database() -> None:
@@ -178,3 +180,24 @@ def test_a_scan_continues_with_the_keys_of_a_swapped_database() -> None:
     scan = begun(runner)
     runner.run("SWAPDB 0 1")
     assert finish(scan.steps) == sorted(names[:10] + names[200:])
+
+
+def test_a_scan_ends_soon_after_its_keys_were_deleted() -> None:
+    runner = with_keys(names := names_of(5000))
+    scan = begun(runner)
+    runner.run("DEL", *names)
+    assert sum(1 for _ in scan.steps) < 15
+
+
+def test_distant_scans_keep_their_own_listings(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slot_listings, "LISTING_BYTES_MAX", 4000)
+    runner = with_keys(names := names_of(900))
+    first = begun(runner)
+    while len(first.found) < 500:
+        next(first.steps)
+    second, reads = begun(runner), count_reads(runner, monkeypatch)
+    for _ in range(20):
+        next(first.steps)
+        next(second.steps)
+        runner.keyspace.flush(runner.keyspace.databases[1])
+    assert len(reads) < 3 * len(names)

@@ -445,3 +445,16 @@ async def test_a_load_that_fails_keeps_a_table_that_cannot_be_opened() -> None:
         await replica.load(dumped("SET k new") * 2, b"new", 2)
     await replica.server.compact()
     assert b"cannot be opened" in replica.ask("GET k")
+
+
+async def test_a_scan_continues_on_a_promoted_replica_that_was_scanned_earlier() -> None:
+    replica, primary = await with_old_data(), SimulatedServer().open()
+    client, writes = primary.connect(), [f"SET {{tag}}{n} v" for n in range(400)]
+    await replica.apply("FLUSHALL", *writes[:200])
+    replica.ask("SCAN 0")
+    await replica.apply(*writes[200:])
+    primary.ask(client, *writes)
+    cursor, first = parse(primary.ask(client, "SCAN 0"))
+    replica.ask("REPLICAOF NO ONE")
+    _, rest = parse(replica.ask(f"SCAN {cursor.decode()} COUNT 1000"))
+    assert len({*first, *rest}) == 400
