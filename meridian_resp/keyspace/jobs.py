@@ -211,7 +211,7 @@ class Jobs(Generic[D]):
             self._add(name, job, list(dict.fromkeys(places)), target)
             job.step()
             # A restarted job may have earlier waiters, which this command must not overtake.
-            if is_load and old is None and not job.is_done and self._run_spare_slices(job):
+            if is_load and old is None and self._spare_slices and self._run_spare_slices(job):
                 return cast(T, job.result)
         if not job.is_done:
             self._spare_slices = self._spare_slices_max()
@@ -228,6 +228,8 @@ class Jobs(Generic[D]):
 
     def _run_spare_slices(self, job: Job) -> bool:
         """Runs spare slices of a load; returns whether it has ended without an error."""
+        if job.is_done:  # a load of one slice must stay cached too, or each attempt repeats it
+            self._spare_slices -= 1
         for _ in islice(job.run(), min(self._spare_slices, _SPARE_SLICES_PER_LOAD_MAX)):
             self._spare_slices -= 1
         if job.result is not None:

@@ -150,6 +150,23 @@ def test_many_uncached_collections_do_not_take_quadratic_time(
     assert not server.node.keyspace.jobs.by_place
 
 
+def test_small_collections_are_not_loaded_again_in_each_attempt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(slices, "SLICE_ELEMENTS", 3)
+    server, loads, read = with_uncached_keys(2000, "HSET"), list[object](), slices.read_elements
+    client = server.connect()
+    for n in range(0, 2000, 4):  # these need a second slice
+        server.ask(client, f"HSET {n} third 3")
+        server.node.keyspace.databases[0].forget(b"%d" % n)
+    server.node.keyspace.cache_bytes_max = 1
+    monkeypatch.setattr(slices, "read_elements", lambda *given: loads.append(1) or read(*given))
+    reply = server.ask(client, "MULTI", *[f"HGET {n} f" for n in range(2000)], "EXEC")
+    assert reply.endswith(b"1999\r\n")
+    assert len(loads) < 3 * 2000
+    assert not server.node.keyspace.jobs.by_place
+
+
 def test_other_clients_write_while_many_collections_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slices, "SLICE_ELEMENTS", 2)
     server = with_uncached_keys(200, "HSET")
