@@ -226,6 +226,8 @@ class LongCommands:
 
     def end(self, session: Session, reply: Reply | RunAgain) -> None:
         """Queues the reply for the end of the tick, when the session's next commands may run."""
+        if isinstance(reply, RunAgain):
+            session.is_blocked_here = False  # no reply is due, so the end of the input drops it
         self.ended.append((session, reply))
 
     def complete_ended(self, turns: TurnsPort) -> None:

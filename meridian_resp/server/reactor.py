@@ -281,15 +281,15 @@ class Reactor:
         """Handles an event of a session that takes no new commands now."""
         is_paused = session.is_waiting and self._keyspace.state.is_paused
         has_ended = event & (HANGUP | PEER_CLOSED)
-        drops_pop = has_ended and self._long_commands.abandons_pop(session)
         # As in Redis, commands that wait for keys or for the end of a pause are dropped.
-        if (has_ended and is_paused) or (event & HANGUP and drops_pop):
+        is_dropped = has_ended and (self._long_commands.abandons_pop(session) or is_paused)
+        if event & HANGUP and is_dropped:
             self._output.close_later(session, "client closed connection")
         elif event & HANGUP:
             self._output.hang_up(session, "client closed connection")
         elif event & PEER_CLOSED:
             self._output.watch_for_close(session, is_wanted=False)
-            if session.is_blocked or drops_pop:
+            if session.is_blocked or is_dropped:
                 self._turns.end_of_stream(session)
         elif session.is_reading_ahead and not event & WRITABLE:
             self._read_ahead(session)

@@ -117,7 +117,7 @@ class Turns:
         self.execute(session, commands)
 
     def end_of_stream(self, session: Session) -> None:
-        """Handles the end of the input. Replies that only wait for the log are still sent.
+        """Handles the end of the input. All replies are sent, because the client may still read.
 
         A blocking command ends at once, so that no element is popped for a client that has left.
         A forwarded one is cancelled, and the connection stays open for the leader's answer.
@@ -125,9 +125,11 @@ class Turns:
         if session.is_blocked_elsewhere:
             self._unblock(session, None)
             session.is_blocked, session.must_finish = False, True
+        elif session.is_blocked_here and self._dispatcher.blocked.find(session) is None:
+            session.is_blocked, session.must_finish = False, True  # it was served in this tick
         if session.must_finish:
             self._output.update_interest(session)  # epoll reports EOF again after the command
-        elif session.replies.ready or session.replies.find_pending():
+        elif session.replies.ready or (session.replies.waiting and not session.is_replica):
             session.is_muted |= self._unblock(session, None)
             self._output.close_after_output(session, "client closed connection")
             self._output.update_interest(session)

@@ -6,7 +6,8 @@ Buffers and limits are small, so that short pipelines exceed them. The invariant
 * The server drops a waiting client within a few polls after it has left.
 * A client that stays gets each reply once and in order, and waits only for a pop or a pause.
 * The server becomes idle, and keeps no session after the clients have left.
-* Each pushed element is in exactly one list. A client that stays has received all that it took.
+* Each pushed element is in exactly one list. A client has received all that it took, if it stays
+  or has closed only its sending side.
 """
 
 from __future__ import annotations
@@ -215,7 +216,8 @@ class Model:
     def order(self, worker: Client) -> str:
         draw = self.random.random()
         if draw < 0.08:
-            worker.departure = worker.departure or "kill"
+            if worker.departure in ("", "end"):
+                worker.departure = "kill"
             return f"CLIENT KILL ID {worker.session.identifier}"
         if draw < 0.4:
             worker.unblocks += 1
@@ -274,11 +276,15 @@ class Model:
         for client in staying:
             client.send([])
         self.settle()
-        while any(client.connection.outbound for client in staying) or self.feed(staying):
+        reading = [client for client in self.clients if client.departure in ("", "end")]
+        while any(client.connection.outbound for client in reading) or self.feed(staying):
             for client in self.clients:
                 client.read()
             self.settle()
         for client in self.clients:
+            if client.departure == "end" and not client.socket.is_closed:
+                is_end_hidden = client.connection.waiting and client.sent_bytes >= INPUT_BYTES_MAX
+                assert is_end_hidden and client.session.is_blocked
             assert client.departure or client.has_quit == client.socket.is_closed
             client.socket.reset()
         self.settle()
@@ -287,7 +293,7 @@ class Model:
         elements = Counter([element for key in KEYS for element in self.elements(key)])
         for client in self.clients:
             taken = self.elements(client.name)
-            assert client.popped == (taken[: len(client.popped)] if client.departure else taken)
+            assert client.popped == (taken if client in reading else taken[: len(client.popped)])
             elements.update(taken)
         assert set(elements.values()) <= {1}
         assert all(elements[one] for client in self.clients for one in client.pushed)

@@ -435,3 +435,33 @@ def test_sent_bytes_are_counted() -> None:
     server.step()
     received = drain(server, client)
     assert server.node.output.total_bytes == len(received) + len("+OK\r\n")
+
+
+@pytest.mark.parametrize("behind", ["", "BLPOP q 0", "SET paused 1"])
+def test_a_client_that_closes_its_sending_side_gets_all_of_a_popped_element(behind: str) -> None:
+    server, element = SimulatedServer().open(), b"v" * 900_000
+    client, other = server.connect(), server.connect()
+    server.ask(other, request("RPUSH", "q", element))
+    client.send(line("LPOP q"))
+    server.step()
+    if "paused" in behind:
+        server.ask(other, "CLIENT PAUSE 10000 WRITE")
+    client.send(line(behind) if behind else b"")
+    server.step()
+    client.end()
+    server.step()
+    server.ask(other, "CLIENT UNPAUSE", "RPUSH q next")
+    assert drain(server, client) == b"$900000\r\n%b\r\n" % element
+    assert client.is_closed
+    assert server.ask(other, "LLEN q", "EXISTS paused") == b":1\r\n:0\r\n"
+
+
+def test_a_pop_that_is_served_in_the_tick_of_the_end_of_input_is_delivered() -> None:
+    server = SimulatedServer().open()
+    pusher, worker = server.connect(), server.connect()
+    server.ask(worker, "BLPOP q 0")
+    pusher.send(line("RPUSH q job"))
+    worker.end()
+    server.step()
+    assert worker.take() == line("q job")
+    assert worker.is_closed
