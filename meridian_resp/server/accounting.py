@@ -112,7 +112,7 @@ class Accounting:
         is_in_script = self._context.script_client is not None
         if is_in_script:
             self._close_flooded_monitors(_ESCAPE_BYTES * sum(map(len, arguments)))
-        monitors = [monitor for monitor in self._conditions.monitors if not monitor.is_gone]
+        monitors = [monitor for monitor in self._conditions.monitors if not monitor.is_closing]
         if not monitors:
             return
         now_s = self._context.now_ms / 1000

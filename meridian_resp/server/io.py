@@ -14,8 +14,10 @@ import resource
 import select
 import socket
 import sys
+import termios
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -78,6 +80,9 @@ class Io(Protocol):
     def unsent_bytes(self, number: int) -> int:
         """Returns how much output of a socket the kernel has yet to send."""
 
+    def discard_input(self, number: int) -> None:
+        """Drops the input that has arrived. A close with unread input would drop the output."""
+
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         """Returns (descriptor, events) of up to `most` ready sockets, without waiting."""
 
@@ -125,6 +130,12 @@ class SystemIo:
             return int.from_bytes(fcntl.ioctl(number, _SIOCOUTQNSD, bytes(4)), sys.byteorder)
         except OSError:
             return 0  # a Unix socket, whose output is already with the client
+
+    def discard_input(self, number: int) -> None:
+        with suppress(OSError):
+            left = int.from_bytes(fcntl.ioctl(number, termios.FIONREAD, bytes(4)), sys.byteorder)
+            while left and (data := os.read(number, left)):
+                left -= len(data)
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         events = self._epoll.poll(0, most)

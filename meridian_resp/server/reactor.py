@@ -474,6 +474,7 @@ class Reactor:
             if self._is_draining:
                 self._lingering.add(session.connection)
             else:
+                self._io.discard_input(session.connection.fileno())
                 session.connection.close()
 
     async def drain(self) -> None:

@@ -126,7 +126,8 @@ class Turns:
             self._unblock(session, None)
             session.is_blocked, session.must_finish = False, True
         elif session.is_blocked_here and self._dispatcher.blocked.find(session) is None:
-            session.is_blocked, session.must_finish = False, True  # it was served in this tick
+            # It was served in this tick. `resume` closes the session after that reply.
+            session.is_blocked, session.must_finish = False, True
         if session.must_finish:
             self._output.update_interest(session)  # epoll reports EOF again after the command
         elif session.replies.ready or (session.replies.waiting and not session.is_replica):
@@ -251,9 +252,11 @@ class Turns:
 
     def resume(self, session: Session) -> None:
         """Continues with a session's commands after its long command has ended."""
+        if session.is_blocked_here and session.must_finish:  # see `end_of_stream`
+            self._output.close_after_output(session, "client closed connection")
         self._dispatcher.end_long(session)
         session.last_active_s = self.started_s
-        if session.backlog:
+        if session.backlog and not session.is_closing:
             self.queue_to_run(session)
         else:
             self._end_input(session)

@@ -225,7 +225,7 @@ class PubSub:
         count = 0
         for session in subscribers:
             count += 1
-            if session.is_gone:
+            if session.is_closing:
                 continue
             message = encoded.get(session.protocol)
             if message is None:

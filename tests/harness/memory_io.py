@@ -235,6 +235,11 @@ class MemoryIo:
         assert isinstance(connection, MemoryConnection)
         return max(0, len(connection.outbound) - connection.window_bytes)
 
+    def discard_input(self, number: int) -> None:
+        connection = self._sockets[number]
+        assert isinstance(connection, MemoryConnection)
+        connection.inbound.clear()
+
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         """See `Io.poll`; sockets are reported round-robin."""
         self._is_woken = False

@@ -181,6 +181,20 @@ def test_a_blocked_client_that_half_closes_pops_nothing(port: int, ours: Credent
         assert (wire.ask("RPUSH jobs job"), wire.ask("LLEN jobs")) == (b":1", b":1")
 
 
+def test_unread_input_does_not_cut_off_earlier_replies(port: int, ours: Credentials) -> None:
+    element = "v" * 900_000
+    with connect(port, ours.client_context()) as wire:
+        wire.send(f"RPUSH large {element}", "PING")
+        assert (wire.reply(), wire.reply()) == (b":1", b"+PONG")
+        wire.send("LPOP large", "WAIT 1 0", "PING")
+        received = wire.socket.recv(1)
+        wire.send("PING")  # the server does not read it, because a command is queued behind WAIT
+        socket.socket.shutdown(wire.socket, socket.SHUT_WR)
+        while data := wire.socket.recv(16):  # slower than the server
+            received += data.replace(b"v", b"")
+        assert received == b"$900000\r\n\r\n"
+
+
 def test_a_closing_alert_behind_a_pipeline_ends_a_pop(port: int, ours: Credentials) -> None:
     with connect(port, ours.client_context()) as wire:
         wire.send("PING", "BLPOP tasks 0", "PING")

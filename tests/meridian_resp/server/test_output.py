@@ -456,12 +456,39 @@ def test_a_client_that_closes_its_sending_side_gets_all_of_a_popped_element(behi
     assert server.ask(other, "LLEN q", "EXISTS paused") == b":1\r\n:0\r\n"
 
 
-def test_a_pop_that_is_served_in_the_tick_of_the_end_of_input_is_delivered() -> None:
+@pytest.mark.parametrize("pops", [1, 3])
+def test_a_pop_that_is_served_in_the_tick_of_the_end_of_input_is_the_last_reply(
+    pops: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     server = SimulatedServer().open()
     pusher, worker = server.connect(), server.connect()
-    server.ask(worker, "BLPOP q 0")
-    pusher.send(line("RPUSH q job"))
-    worker.end()
+    server.ask(worker, *["BLPOP q 0"] * pops)
+    server.ask(pusher, "CONFIG SET busy-reply-threshold 1")
+    server.io.reading_s = 0.001
+    script = "for i = 1, 1e6 do end"
+    pusher.send(line("RPUSH q job next") + request("EVAL", script, "0"))
+    poll = server.io.poll
+
+    def end_during_script(*arguments: int) -> list[tuple[int, int]]:
+        if server.node.scripts.running is not None:
+            worker.end()
+        return poll(*arguments)
+
+    monkeypatch.setattr(server.io, "poll", end_during_script)
     server.step()
     assert worker.take() == line("q job")
     assert worker.is_closed
+    assert server.ask(server.connect(), "LRANGE q 0 -1") == line("next")
+
+
+@pytest.mark.parametrize("command", ["MONITOR", "SUBSCRIBE news"])
+def test_a_listener_gets_no_new_messages_after_the_end_of_its_input(command: str) -> None:
+    server = SimulatedServer().open()
+    listener, other = server.connect(), server.connect()
+    server.ask(listener, command)
+    server.ask(other, request("PUBLISH", "news", b"v" * BIG + b"early"))
+    listener.end()
+    server.step()
+    server.ask(other, "PUBLISH news late")
+    received = drain(server, listener)
+    assert b"early" in received and b"late" not in received
