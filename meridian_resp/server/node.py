@@ -206,7 +206,7 @@ class Node:
             router=self._router,
             monotonic=io.monotonic,
         )
-        self.turns = Turns(io, self.dispatcher, output, self.settings, self._end_wait_for_keys)
+        self.turns = Turns(io, self.dispatcher, output, self.settings, self.unblock)
         self._starting_until_s = io.monotonic() + _STARTING_S
         self._repaired = 0
         #: None without a cluster.
@@ -504,7 +504,8 @@ class Node:
         if limit_s:
             for session in list(self.registry.all()):
                 has_work = session.is_held_up or session.is_queued_to_run or session.is_parked
-                is_patient = has_work or session.is_monitor or session.is_subscriber
+                is_listening = session.is_monitor or session.is_subscriber
+                is_patient = has_work or (is_listening and not session.is_closing)
                 is_idle = now_s - session.last_active_s > limit_s and not is_patient
                 if is_idle and not (session.is_replica or session.replies.has_pending):
                     self.output.close_later(session, f"idle for more than {limit_s} s")
@@ -573,7 +574,9 @@ class Node:
     def unblock(self, session: Session, refusal: str | None) -> bool:
         wait = self.long_commands.waits.get(session)
         if wait is None or wait.timeout.cancel_called:
-            return self._end_wait_for_keys(session, refusal)
+            if self.dispatcher.unblock(session, refusal):
+                return True
+            return self.serving is not None and self.serving.end_wait(session, refusal or "")
         wait.timeout.cancel()
         if refusal is not None:
             wait.refusal = self.accounting.count_error(refusal)
@@ -582,11 +585,6 @@ class Node:
     def end_blocking(self, session: Session, refusal: str) -> None:
         if self.unblock(session, refusal) and session not in self.long_commands.waits:
             self.output.close_after_output(session, "the role of the server has changed")
-
-    def _end_wait_for_keys(self, session: Session, refusal: str | None) -> bool:
-        if self.dispatcher.unblock(session, refusal):
-            return True
-        return self.serving is not None and self.serving.end_wait(session, refusal or "")
 
     def unpause(self) -> None:
         self.conditions.unpause()

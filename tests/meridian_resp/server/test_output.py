@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+import trio
 
 from meridian_resp.config.redis_values import BufferLimit, BufferLimits
 from meridian_resp.protocol.replies import Parts
@@ -14,7 +15,7 @@ from meridian_resp.server.io import READABLE, WRITABLE
 from meridian_resp.server.output import UNSENT_BYTES_MAX
 from tests.harness.failing_files import FailWhile
 from tests.harness.memory_io import MemoryClient
-from tests.harness.simulated_server import SimulatedServer, line, request
+from tests.harness.simulated_server import LiveClient, SimulatedServer, line, request, serving
 
 BIG = 100_000
 
@@ -492,3 +493,41 @@ def test_a_listener_gets_no_new_messages_after_the_end_of_its_input(command: str
     server.ask(other, "PUBLISH news late")
     received = drain(server, listener)
     assert b"early" in received and b"late" not in received
+
+
+@pytest.mark.parametrize("command", ["PING", "SUBSCRIBE news", "MONITOR", "BLPOP q 0", "WAIT 1 0"])
+async def test_timeout_ends_a_half_closed_client_that_does_not_read(
+    command: str, autojump_clock: object
+) -> None:
+    async with serving(timeout_s=5) as server:
+        client = await half_closed_with_unsent_reply(server, command)
+        assert not client.client.is_closed
+        await trio.sleep(60)
+        assert client.client.is_closed
+
+
+@pytest.mark.parametrize("command", ["WAIT 1 3000", "WAITAOF 0 1 3000"])
+async def test_the_end_of_the_input_drops_a_wait_for_replicas(
+    command: str, autojump_clock: object
+) -> None:
+    async with serving() as server:
+        client = await half_closed_with_unsent_reply(server, command)
+        other = LiveClient(server.io.connect())
+        assert b"blocked_clients:0\r" in await other.ask("INFO clients")
+        await trio.sleep(5)
+        received = b""
+        while data := await client.take():
+            received += data
+        assert received == b"$%d\r\n%b\r\n" % (BIG, b"v" * BIG)
+        assert client.client.is_closed
+
+
+async def half_closed_with_unsent_reply(server: SimulatedServer, command: str) -> LiveClient:
+    """Returns a client that has sent a large GET, `command` and the end of its input."""
+    client = LiveClient(server.io.connect())
+    await client.ask(request("SET", "big", b"v" * BIG))
+    client.send("GET big", command)
+    await trio.sleep(1)
+    client.client.end()
+    await trio.sleep(1)
+    return client
