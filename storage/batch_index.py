@@ -16,7 +16,7 @@ from typing import Final
 _READS_PER_SORT: Final = 8
 
 
-class SortedRun:
+class BatchRun:
     """Records in the order of their keys. Takes ownership of `records`."""
 
     __slots__ = ("_keys", "records")
@@ -43,10 +43,10 @@ class BatchIndex:
     def __init__(self, entries: list[tuple[bytes, bytes]]) -> None:
         self._entries = entries
         #: The first `_sorted_count` entries, newest run first.
-        self._runs: list[SortedRun] = []
+        self._runs: list[BatchRun] = []
         self._sorted_count = self._reads = 0
 
-    def runs(self, start: bytes, end: bytes) -> list[SortedRun]:
+    def runs(self, start: bytes, end: bytes) -> list[BatchRun]:
         """See `WriteBatch.runs`."""
         unsorted, runs = self._entries[self._sorted_count :], self._runs
         if not unsorted:
@@ -54,11 +54,11 @@ class BatchIndex:
         self._reads += 1
         if self._reads % _READS_PER_SORT:
             records = {key: record for key, record in unsorted if start <= key < end}
-            return [SortedRun(records), *runs]
+            return [BatchRun(records), *runs]
         records, merged = dict(unsorted), 0
         while merged < len(runs) and len(runs[merged].records) <= 2 * len(records):
             records = runs[merged].records | records
             merged += 1
-        runs[:merged] = [SortedRun(records)]
+        runs[:merged] = [BatchRun(records)]
         self._sorted_count += len(unsorted)
         return runs.copy()

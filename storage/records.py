@@ -21,7 +21,7 @@ from itertools import pairwise
 
 from attrs import frozen
 
-from storage.batch_index import BatchIndex, SortedRun
+from storage.batch_index import BatchIndex, BatchRun
 from storage.codec import decode_varint, encode_varint
 from storage.errors import CorruptionError
 
@@ -118,7 +118,7 @@ class WriteBatch:
         self._index = None
         return True
 
-    def runs(self, start: bytes, end: bytes) -> list[SortedRun]:
+    def runs(self, start: bytes, end: bytes) -> list[BatchRun]:
         """Returns a snapshot of at least the keys in `[start, end)`, newest run first.
 
         The amortized cost is logarithmic in the size of the batch; see batch_index.py.

@@ -11,8 +11,9 @@ restarted too often runs to its end at once, so neither writers nor jobs starve.
 
 A command that needs many collections looks up all earlier ones again in each attempt. One attempt
 per collection would take quadratic time. So after each wait, the next loads may run some *spare
-slices* at once, in proportion to the jobs that have ended. A long load still takes an attempt of
-its own. docs/large-collections.md has the costs.
+slices* at once, in proportion to the jobs that have ended. A load of one slice also uses a spare
+slice, and then stays cached like the others. A long load still takes an attempt of its own.
+docs/large-collections.md has the costs.
 """
 
 from __future__ import annotations
