@@ -41,11 +41,12 @@ EXAMINED_MAX: Final = 10_000
 SLICE_RECORDS: Final = 200
 #: Records or cached keys per slice of SCAN and RANDOMKEY. Most calls should need only one slice.
 _SEARCHED_MAX: Final = 1000
-#: SCAN makes a listing of a slot that has more keys than this, and needs more than `_REREADS_MAX`
-#: calls. Looking up a listed name costs as much as reading several records in order.
+#: SCAN makes no listing of a slot with up to this many keys.
 _UNLISTED_KEYS_MAX = 100
+#: SCAN makes no listing of a slot that takes up to this many calls. Looking up a listed name costs
+#: as much as reading several records in order.
 _REREADS_MAX = 12
-#: A listing is outdated if a call finds this many more deleted keys than existing ones.
+#: A listing is dropped if a call finds this many more deleted keys than existing ones.
 _MISSES_MAX = 1000
 _PREPARATIONS_MAX: Final = 400
 #: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
@@ -63,17 +64,15 @@ def _next_slot(storage_key: bytes) -> bytes | None:
     return _slot_bytes(slot) if slot < SLOT_COUNT else None
 
 
-def _walk(
-    database: Database, start: bytes, end: bytes = SYSTEM_PREFIX
-) -> Iterator[tuple[bytes, bytes, int, bool]]:
-    """Yields (storage key, user key, type, exists) for every record in `[start, end)`.
+def _walk(database: Database, start: bytes) -> Iterator[tuple[bytes, bytes, int, bool]]:
+    """Yields (storage key, user key, type, exists) for every record from a storage key on.
 
     Records of other databases and tombstones are included, with an empty user key and False, so
     that the caller can limit its work.
     """
-    for part, first, last in database.parts(start, end):
+    for part, first, end in database.parts(start, SYSTEM_PREFIX):
         if part.may_have_keys:  # do not read the records of a flushed database
-            yield from _classify(part, part.scan(first, last))
+            yield from _classify(part, part.scan(first, end))
 
 
 def _classify(
@@ -135,7 +134,7 @@ def scan(
             return cursor, found
         listing = yield from _list_slot(database, slot, bound)
     listing.used_at_ms = database.state.now_ms
-    bound = yield from _take_listed(database, listing, bound, count, found)
+    bound = yield from _take_listed(database, listing, bound, count, found, may_pause)
     return (slot * HASH_END + bound) % (SLOT_COUNT * HASH_END), found
 
 
@@ -182,10 +181,10 @@ def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
     start, end = _slot_bytes(slot), _slot_bytes(slot + 1)
     try:
         while True:
-            records = list(itertools.islice(_walk(database, start, end), _SEARCHED_MAX))
-            for _, key, _, is_alive in records:
-                if is_alive:
-                    listing.add(key)
+            records = list(itertools.islice(_walk_listed(database, start, end), _SEARCHED_MAX))
+            for storage_key, is_listed in records:
+                if is_listed:
+                    listing.add(user_key_of(storage_key))
             listing.used_at_ms = state.now_ms
             if len(records) < _SEARCHED_MAX:
                 listing.is_complete = True
@@ -198,12 +197,26 @@ def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
             state.listings.discard(listing)
 
 
+def _walk_listed(database: Database, start: bytes, end: bytes) -> Iterator[tuple[bytes, bool]]:
+    """Yields each storage key in `[start, end)`, and whether a listing needs its name.
+
+    That includes keys that may only seem to be gone. A transaction can write a key again that it
+    has deleted, and a replica may not have received a key's new expiry yet.
+    """
+    for part, first, last in database.parts(start, end):
+        wanted = part.keyspace_id.to_bytes(4)
+        for key, record in part.scan(first, last) if part.may_have_keys else ():
+            is_ours = key[2:PREFIX_BYTES] == wanted
+            yield key, is_ours and (not record[0] & TOMBSTONE or part.batch.get(key) is not None)
+
+
 def _take_listed(
     database: Database,
     listing: SlotListing,
     bound: int,
     count: int,
     found: list[tuple[bytes, int]],
+    may_pause: bool,
 ) -> Steps[int]:
     """Adds the next listed keys that still exist to `found`; returns the hash to continue at."""
     state, previous = database.state, -1
@@ -212,7 +225,8 @@ def _take_listed(
             if len(found) >= count:
                 return order
             if taken > _MISSES_MAX + 2 * len(found):
-                state.listings.discard(listing)
+                if may_pause:  # a transaction would list the keys that it has deleted again
+                    state.listings.discard(listing)
                 return order
         if taken and not taken % SLICE_RECORDS:
             yield

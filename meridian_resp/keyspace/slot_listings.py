@@ -5,8 +5,8 @@ each call read the slot again, a scan of keys with one hash tag would take quadr
 
 A listing is not updated. That is correct for a scan that began before the listing: SCAN need not
 return newer keys, and it looks up each name before it returns it. So a scan that enters a slot and
-stops in it must drop the slot's listings. A new leader or primary has none, because the scans that
-it continues began elsewhere. Any listing may be dropped at any time.
+stops in it must drop the slot's listings. A new leader or primary must drop all listings, because
+the scans that it continues began elsewhere. Any listing may be dropped at any time.
 """
 
 from __future__ import annotations

@@ -9,11 +9,13 @@ from typing import Any
 
 import pytest
 
+from compat_tests.raw_client import parse
 from meridian_resp.keyspace import scanning, slot_listings
 from meridian_resp.keyspace.jobs import Steps, finish
 from storage.errors import DiskFullError
 from storage.keys import SLOT_COUNT, slot_of
 from tests.harness.command_runner import CommandRunner
+from tests.harness.simulated_server import SimulatedServer
 
 
 def names_of(count: int, tag: bytes = b"tag") -> list[bytes]:
@@ -141,6 +143,34 @@ def test_a_scan_returns_keys_whose_deletion_was_undone() -> None:
     with pytest.raises(DiskFullError):
         keyspace.commit()
     assert finish(scan.steps) == sorted(names)
+
+
+def test_a_scan_returns_keys_that_a_transaction_deletes_and_writes_again() -> None:
+    server, names = SimulatedServer().open(), [name.decode() for name in names_of(400)]
+    scanner, writer = server.connect(), server.connect()
+    writes = [f"SET {name} v" for name in names]
+    server.ask(writer, *writes)
+    cursor, first = parse(server.ask(scanner, "SCAN 0"))
+    server.ask(writer, "MULTI", "DEL " + " ".join(names[:200]), "SCAN 0", *writes[:200], "EXEC")
+    _, rest = parse(server.ask(scanner, f"SCAN {cursor.decode()} COUNT 1000"))
+    assert sorted(first + rest) == sorted(names_of(400))
+
+
+def test_a_transaction_does_not_read_the_slot_again_for_its_own_deletions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(scanning, "_MISSES_MAX", 10)
+    runner = with_keys(names := sorted(names_of(1000), key=zlib.crc32))
+    for name in names[:500]:
+        runner.keyspace.effects.delete(runner.database, name)
+    runner.keyspace.apply()
+    reads, found = count_reads(runner, monkeypatch), list[bytes]()
+    cursor = -1
+    while cursor:
+        cursor, some = finish(scanning.scan(runner.database, max(cursor, 0), 10, may_pause=False))
+        found += [key for key, _ in some]
+    assert found == names[500:]
+    assert len(reads) < 3 * len(names)
 
 
 def test_expired_keys_are_counted_once() -> None:

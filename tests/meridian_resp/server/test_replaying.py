@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import zlib
 from contextlib import nullcontext
 from random import Random
 from typing import TYPE_CHECKING
@@ -458,3 +459,16 @@ async def test_a_scan_continues_on_a_promoted_replica_that_was_scanned_earlier()
     replica.ask("REPLICAOF NO ONE")
     _, rest = parse(replica.ask(f"SCAN {cursor.decode()} COUNT 1000"))
     assert len({*first, *rest}) == 400
+
+
+async def test_a_scan_on_a_lagging_replica_finds_keys_whose_expiry_was_removed() -> None:
+    replica, names = await with_old_data(), [f"{{tag}}{n}" for n in range(400)]
+    at_ms = replica.server.io.wall_ms() + 1000
+    await replica.apply("FLUSHALL", *[f"SET {name} v" for name in names])
+    await replica.apply(*[f"PEXPIREAT {name} {at_ms}" for name in names[:200]])
+    replica.server.pass_s(1.01)
+    cursor, _ = parse(replica.ask("SCAN 0"))
+    await replica.apply(*[f"PERSIST {name}" for name in names[:200]])
+    _, rest = parse(replica.ask(f"SCAN {cursor.decode()} COUNT 1000"))
+    ahead = [name for name in names if zlib.crc32(name.encode()) >= int(cursor) & 0xFFFFFFFF]
+    assert sorted(rest) == sorted(name.encode() for name in ahead)
