@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from meridian_resp.config.redis_values import BufferLimit, BufferLimits
 from meridian_resp.protocol.replies import Parts
@@ -527,7 +528,7 @@ async def half_closed_with_unsent_reply(server: SimulatedServer, command: str) -
     client = LiveClient(server.io.connect())
     await client.ask(request("SET", "big", b"v" * BIG))
     client.send("GET big", command)
-    await trio.sleep(1)
+    await wait_all_tasks_blocked()
     client.client.end()
-    await trio.sleep(1)
+    await wait_all_tasks_blocked()
     return client
