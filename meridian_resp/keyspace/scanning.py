@@ -46,7 +46,7 @@ _UNLISTED_KEYS_MAX = 100
 #: SCAN makes no listing of a slot that takes up to this many calls. Looking up a listed name costs
 #: as much as reading several records in order.
 _REREADS_MAX = 12
-#: A listing is dropped if a call finds this many more deleted keys than existing ones.
+#: A call ends when it has found this many more deleted or expired names than existing ones.
 _MISSES_MAX = 1000
 _PREPARATIONS_MAX: Final = 400
 #: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
@@ -134,7 +134,7 @@ def scan(
             return cursor, found
         listing = yield from _list_slot(database, slot, bound)
     listing.used_at_ms = database.state.now_ms
-    bound = yield from _take_listed(database, listing, bound, count, found, may_pause)
+    bound = yield from _take_listed(database, listing, bound, count, found)
     return (slot * HASH_END + bound) % (SLOT_COUNT * HASH_END), found
 
 
@@ -198,16 +198,20 @@ def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
 
 
 def _walk_listed(database: Database, start: bytes, end: bytes) -> Iterator[tuple[bytes, bool]]:
-    """Yields each storage key in `[start, end)`, and whether a listing needs its name.
-
-    That includes keys that may only seem to be gone. A transaction can write a key again that it
-    has deleted, and a replica may not have received a key's new expiry yet.
-    """
+    """Yields each storage key in `[start, end)`, and whether a listing needs its name."""
     for part, first, last in database.parts(start, end):
         wanted = part.keyspace_id.to_bytes(4)
         for key, record in part.scan(first, last) if part.may_have_keys else ():
-            is_ours = key[2:PREFIX_BYTES] == wanted
-            yield key, is_ours and (not record[0] & TOMBSTONE or part.batch.get(key) is not None)
+            yield key, key[2:PREFIX_BYTES] == wanted and _is_listed(part, key, record)
+
+
+def _is_listed(database: Database, storage_key: bytes, record: bytes) -> bool:
+    """Returns whether a key exists, or may only seem to be gone.
+
+    A transaction can delete a key and then write it again. A replica may not have received a key's
+    new expiry yet.
+    """
+    return not record[0] & TOMBSTONE or database.batch.get(storage_key) is not None
 
 
 def _take_listed(
@@ -216,16 +220,15 @@ def _take_listed(
     bound: int,
     count: int,
     found: list[tuple[bytes, int]],
-    may_pause: bool,
 ) -> Steps[int]:
     """Adds the next listed keys that still exist to `found`; returns the hash to continue at."""
-    state, previous = database.state, -1
+    state, previous, still_listed = database.state, -1, 0
     for taken, (order, key) in enumerate(listing.names(bound)):
         if taken and order != previous:
             if len(found) >= count:
                 return order
             if taken > _MISSES_MAX + 2 * len(found):
-                if may_pause:  # a transaction would list the keys that it has deleted again
+                if 2 * still_listed < taken:  # a new listing would be much shorter
                     state.listings.discard(listing)
                 return order
         if taken and not taken % SLICE_RECORDS:
@@ -236,6 +239,7 @@ def _take_listed(
             state.write_changes()
             storage_key = part.storage_key(key)
             if record := part.newest_record(storage_key):
+                still_listed += _is_listed(part, storage_key, record)
                 ((_, _, kind, is_alive),) = _classify(part, [(storage_key, record)])
                 if is_alive:
                     found.append((key, kind))

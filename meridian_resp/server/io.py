@@ -81,7 +81,7 @@ class Io(Protocol):
         """Returns how much output of a socket the kernel has yet to send."""
 
     def discard_input(self, number: int) -> None:
-        """Drops unread input, with which a close would reset the connection and lose output."""
+        """Drops unread input. Otherwise a close would reset the connection and lose output."""
 
     def poll(self, most: int = EVENTS_MAX) -> list[tuple[int, int]]:
         """Returns (descriptor, events) of up to `most` ready sockets, without waiting."""

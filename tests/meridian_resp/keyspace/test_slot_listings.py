@@ -173,6 +173,21 @@ def test_a_transaction_does_not_read_the_slot_again_for_its_own_deletions(
     assert len(reads) < 3 * len(names)
 
 
+def test_a_scan_does_not_read_the_slot_again_for_expired_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(scanning, "_MISSES_MAX", 10)
+    monkeypatch.setattr(scanning, "_UNLISTED_KEYS_MAX", 5)
+    monkeypatch.setattr(scanning, "_REREADS_MAX", 1)
+    runner = with_keys(names := names_of(1000))
+    for name in set(names) - set(names[::20]):
+        runner.run("PEXPIRE", name, "1")
+    runner.keyspace.set_time(runner.keyspace.state.now_ms + 2)
+    reads = count_reads(runner, monkeypatch)
+    assert finish(Scan(runner).steps) == sorted(names[::20])
+    assert len(reads) < 3 * len(names)
+
+
 def test_expired_keys_are_counted_once() -> None:
     runner = with_keys(names := names_of(400))
     for name in names[::2]:
