@@ -98,11 +98,11 @@ class SegmentFile:
     def path(self) -> str:
         return os.path.join(self.files.directory, self.name)
 
-    def header(self) -> SegmentHeader | None:
-        """Returns None if the segment was preallocated, but never used."""
+    def header(self) -> tuple[SegmentHeader, int] | None:
+        """Returns the header and its durable mark; None if the segment was never used."""
         for _ in range(2):  # one wrong read must not hide the newest segment
             if found := decode_header(self.read(HEADER_BYTES), self.path):
-                return found[0]
+                return found
         return None
 
     def read(self, length: int = -1) -> bytes:
@@ -146,6 +146,8 @@ class GatheredLog:
     def __init__(self, directories: Sequence[FileSystem], first_number: int = 1) -> None:
         self.headers: dict[int, SegmentHeader] = {}
         self._copies: dict[str, list[SegmentFile]] = {}
+        #: The highest durable mark of each segment, and the path of the copy that has it.
+        self._marks: dict[int, tuple[int, str]] = {}
         for files in directories:
             for name in files.names():
                 archived = ARCHIVED_NAME.fullmatch(name)
@@ -154,34 +156,35 @@ class GatheredLog:
                     self._add(SegmentFile(files, name), number)
 
     def _add(self, file: SegmentFile, number: int) -> None:
-        header = file.header()
-        if header is None:
+        if (found := file.header()) is None:
             return
+        header, durable_offset = found
         copies = self._copies.setdefault(segment_name(number), [])
         if self.headers.setdefault(number, header) != header:
             raise _conflict(copies[0].path, file.path)
         copies.append(file)
+        self._marks[number] = max(self._marks.get(number, (0, "")), (durable_offset, file.path))
 
     def check_superseded(self) -> None:
         """Raises RollForwardError if a segment would supersede durable records."""
         durable, path = 0, ""
         for number, header in sorted(self.headers.items()):
-            copies = self._copies[segment_name(number)]
             if header.base_offset < durable:
-                raise _conflict(path, copies[0].path)
-            marks = [(_durable_offset(copy.read(HEADER_BYTES)), copy.path) for copy in copies]
-            durable, path = max((durable, path), *marks)
+                raise _conflict(path, self._copies[segment_name(number)][0].path)
+            durable, path = max((durable, path), self._marks[number])
 
     def names(self) -> list[str]:
         return sorted(self._copies)
 
     def read(self, name: str, offset: int = 0, length: int = -1) -> bytes:
-        """Like `FileSystem.read`. Of several copies, it reads the one with the most records."""
+        """Like `FileSystem.read`. Of several copies, it reads the one with the most records.
+
+        A header comes from memory, because each call of `batches` asks for all later ones.
+        """
+        if (offset, length) == (0, HEADER_BYTES):
+            _, number = parse_name(name) or (None, 0)
+            return self.headers[number].encode(self._marks[number][0])
         copies = self._copies[name]
-        if length >= 0:
-            return max(
-                [copy.read(offset + length)[offset:] for copy in copies], key=_durable_offset
-            )
         best, data = copies[0], copies[0].read()
         # Only gzip shows a wrong read of the last records, so other files are read twice.
         for copy in copies[1:] + [one for one in copies if not is_archived(one.name)]:
@@ -193,7 +196,7 @@ class GatheredLog:
                 raise _conflict(best.path, copy.path)
             if len(theirs) > len(ours):
                 best, data = copy, other
-        return data[offset:]
+        return data[offset:] if length < 0 else data[offset : offset + length]
 
     def batches(self, start: LogState) -> Iterator[LoggedBatch]:
         """Yields the records from `start` on.
@@ -510,11 +513,6 @@ def _records(data: bytes, path: str) -> bytes:
     for _ in reader.payloads():
         pass
     return reader.records(reader.end_offset)
-
-
-def _durable_offset(head: bytes) -> int:
-    found = decode_header(head, "")
-    return found[1] if found else 0
 
 
 def _conflict(first: str, second: str) -> RollForwardError:

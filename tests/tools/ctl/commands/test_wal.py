@@ -9,6 +9,7 @@ import os
 import resource
 import shutil
 import signal
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from itertools import islice
@@ -169,6 +170,24 @@ def test_history_continues_after_a_gap(tmp_path: Path, capsys: pytest.CaptureFix
     ]  # fmt: skip
     assert output.out.count("databases were flushed") == 3
     assert "incomplete" in output.err
+
+
+def test_history_does_not_read_all_files_again_after_each_gap(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_segments(tmp_path, 41)
+    for number in range(2, 41, 2):
+        (tmp_path / segment_name(number)).unlink()
+    read, reads = OsFileSystem.read, Counter[str]()
+
+    def count(files: OsFileSystem, name: str, offset: int = 0, length: int = -1) -> bytes:
+        reads[name] += 1
+        return read(files, name, offset, length)
+
+    monkeypatch.setattr(OsFileSystem, "read", count)
+    assert main(["wal", "history", str(tmp_path)]) == 1
+    assert capsys.readouterr().out.count("the log has a gap") == 20
+    assert reads[segment_name(41)] == reads[segment_name(1)] > 0
 
 
 def test_restore_does_not_cross_an_accepted_loss(
