@@ -48,6 +48,8 @@ _UNLISTED_KEYS_MAX = 100
 _REREADS_MAX = 12
 #: A call ends when it has found this many more deleted or expired names than existing ones.
 _MISSES_MAX = 1000
+#: Looking up a listed name costs about as much as reading this many records for a new listing.
+_RECORDS_PER_LOOKUP: Final = 5
 _PREPARATIONS_MAX: Final = 400
 #: RANDOMKEY chooses among this many consecutive keys. With one, the chance of a key would be
 #: proportional to the number of empty slots before it.
@@ -186,6 +188,7 @@ def _list_slot(database: Database, slot: int, bound: int) -> Steps[SlotListing]:
                 if is_listed:
                     listing.add(user_key_of(storage_key))
             listing.used_at_ms = state.now_ms
+            listing.records_read += len(records)
             if len(records) < _SEARCHED_MAX:
                 listing.is_complete = True
                 state.listings.trim(state.now_ms)
@@ -228,7 +231,11 @@ def _take_listed(
             if len(found) >= count:
                 return order
             if taken > _MISSES_MAX + 2 * len(found):
-                if 2 * still_listed < taken:  # a new listing would be much shorter
+                # The names after these may all exist, for example if another scan is just ahead
+                # and deletes keys. So the misses must first cost as much as a new listing.
+                if 2 * still_listed < taken:
+                    listing.misses += taken - still_listed
+                if listing.misses * _RECORDS_PER_LOOKUP >= listing.records_read:
                     state.listings.discard(listing)
                 return order
         if taken and not taken % SLICE_RECORDS:

@@ -40,6 +40,8 @@ class SlotListing:
         self.start, self.end = start, HASH_END
         self.used_at_ms = now_ms
         self.size_bytes = 0
+        #: The records that were read to make it, and the lookups that found a name deleted.
+        self.records_read = self.misses = 0
         self.is_complete = False
         self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
 

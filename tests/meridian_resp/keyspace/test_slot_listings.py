@@ -188,6 +188,29 @@ def test_a_scan_does_not_read_the_slot_again_for_expired_keys(
     assert len(reads) < 3 * len(names)
 
 
+@pytest.mark.parametrize("change", ["DEL", "PEXPIRE"])
+def test_a_scan_does_not_read_the_slot_again_for_each_deletion_ahead_of_it(
+    change: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scanning, "_MISSES_MAX", 10)
+    monkeypatch.setattr(scanning, "_UNLISTED_KEYS_MAX", 5)
+    monkeypatch.setattr(scanning, "_REREADS_MAX", 1)
+    runner = with_keys(names := names_of(4000))
+    scans = [begun(runner), begun(runner)]
+    for name in set(names) - set(names[::20]) if change == "PEXPIRE" else ():
+        runner.run("PEXPIRE", name, "1")
+    runner.pass_ms(2)
+    reads, ahead = count_reads(runner, monkeypatch), sorted(names, key=zlib.crc32)
+    while not all(scan.is_done for scan in scans):
+        if change == "DEL":
+            runner.run("DEL", *ahead[:30], "other")
+            del ahead[:30]
+        for scan in scans:
+            next(scan.steps, None)
+            runner.keyspace.commit()
+    assert len(reads) < 10 * len(names)
+
+
 def test_expired_keys_are_counted_once() -> None:
     runner = with_keys(names := names_of(400))
     for name in names[::2]:
