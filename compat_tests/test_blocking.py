@@ -141,6 +141,13 @@ def test_moves_wake_further_clients(both: Both) -> None:
     both.do("LRANGE", "k", 0, -1)
 
 
+def test_a_move_checks_its_ends_then_its_timeout_then_its_keys(both: Both) -> None:
+    both.do("SET", "string", "v")
+    both.error("syntax error", "BLMOVE", "string", "to", "LEFT", "UP", -1)
+    both.error("timeout is negative", "BLMOVE", "string", "to", "LEFT", "LEFT", -1)
+    both.error("timeout is negative", "BRPOPLPUSH", "string", "to", -1)
+
+
 def test_destination_of_another_type(both: Both) -> None:
     """The client gets the error, and the element goes to the next one."""
     first, second = both.another(), both.another()

@@ -17,11 +17,11 @@ from meridian_resp.types.lists.pushing import (
     ENDS,
     MOVED_KEYS,
     SOURCE,
-    lmove,
+    is_left_end,
+    move_element,
     move_events,
     pop_events,
     pop_from_first,
-    rpoplpush,
     take,
 )
 from meridian_resp.types.lists.value import List
@@ -86,8 +86,8 @@ def _pop(context: Context, arguments: list[bytes], *, is_left: bool) -> Outcome:
 )  # fmt: skip
 def blmove(context: Context, arguments: list[bytes]) -> Outcome:
     """BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout."""
-    moved = lmove(context, arguments[:-1])
-    return _moved_or_wait(context, arguments, moved)
+    from_left, to_left = is_left_end(arguments[3]), is_left_end(arguments[4])
+    return _move_or_wait(context, arguments, from_left=from_left, to_left=to_left)
 
 
 @command(
@@ -103,13 +103,14 @@ def blmove(context: Context, arguments: list[bytes]) -> Outcome:
 )  # fmt: skip
 def brpoplpush(context: Context, arguments: list[bytes]) -> Outcome:
     """BRPOPLPUSH source destination timeout."""
-    moved = rpoplpush(context, arguments[:-1])
-    return _moved_or_wait(context, arguments, moved)
+    return _move_or_wait(context, arguments, from_left=False, to_left=True)
 
 
-def _moved_or_wait(context: Context, arguments: list[bytes], moved: Outcome) -> Outcome:
-    # An invalid timeout raises an error, which drops the effects of the move.
+def _move_or_wait(
+    context: Context, arguments: list[bytes], *, from_left: bool, to_left: bool
+) -> Outcome:
     until_ms = timeout_argument(context, arguments[-1])
+    moved = move_element(context, arguments[1], arguments[2], from_left=from_left, to_left=to_left)
     if moved is not None or context.server.is_in_transaction:
         return moved
     return WaitForKeys(Kind.LIST, arguments[1:2], until_ms)

@@ -199,7 +199,7 @@ def lmove(context: Context, arguments: list[bytes]) -> Reply:
     """LMOVE source destination LEFT|RIGHT LEFT|RIGHT: null if there is no source."""
     _, source, destination, from_end, to_end = arguments
     from_left, to_left = is_left_end(from_end), is_left_end(to_end)
-    return _move(context, source, destination, from_left=from_left, to_left=to_left)
+    return move_element(context, source, destination, from_left=from_left, to_left=to_left)
 
 
 @command(
@@ -213,7 +213,7 @@ def lmove(context: Context, arguments: list[bytes]) -> Reply:
 )  # fmt: skip
 def rpoplpush(context: Context, arguments: list[bytes]) -> Reply:
     """RPOPLPUSH source destination: null if there is no source."""
-    return _move(context, arguments[1], arguments[2], from_left=False, to_left=True)
+    return move_element(context, arguments[1], arguments[2], from_left=False, to_left=True)
 
 
 def is_left_end(end: bytes) -> bool:
@@ -224,7 +224,7 @@ def is_left_end(end: bytes) -> bool:
     return name == b"LEFT"
 
 
-def _move(
+def move_element(
     context: Context, source: bytes, destination: bytes, *, from_left: bool, to_left: bool
 ) -> Reply:
     database = context.database
