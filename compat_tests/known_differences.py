@@ -47,7 +47,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "order of its hash table",
         "order of its own tables",
         "The order is unspecified, and also differs between two Redis processes. The elements are "
-        "the same.",
+        "the same. Both servers list a set of up to 512 integers in ascending order, but only "
+        "Redis does so when SPOP or SRANDMEMBER returns all of it.",
     ),
     KnownDifference(
         "random-key-chances",
@@ -252,6 +253,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "ignores the new length",
         "counts it as a change of the key",
         "The value has changed.",
+    ),
+    KnownDifference(
+        "bitfield-unchanged",
+        "BITFIELD that changes bits and then changes them back",
+        "counts it as a write for WATCH and notifications",
+        "may not count it",
+        "The value has not changed.",
     ),
     KnownDifference(
         "stream-entry-size",

@@ -253,3 +253,25 @@ def test_large_results_of_set_operations(both: Both, command: str) -> None:
     both.do("SADD", "a", *range(3000))
     both.do("SADD", "b", *range(0, 6000, 2))
     assert len(both.unordered(command, "a", "b")) >= 1500
+
+
+@pytest.mark.parametrize("count", [4, 512])
+def test_small_sets_of_integers_are_in_ascending_order(both: Both, count: int) -> None:
+    extremes = [2**63 - 1, -(2**63)]
+    both.do("SADD", "k", *extremes, *[number * 37 % 521 - 40 for number in range(count - 2)])
+    both.do("SADD", "other", -3, *extremes, -40)
+    both.do("SADD", "text", "a", -3, "b", "c", "d")
+    both.do("SMEMBERS", "k")
+    both.do("SSCAN", "k", 0)
+    both.do("SSCAN", "k", 0, "MATCH", "-*")
+    both.do("SINTER", "k", "other")
+    both.do("SUNION", "other", "k")
+    both.do("SDIFF", "k", "text")
+    both.do("SORT", "k", "BY", "nosort", "LIMIT", 1, 2)
+    both.do("EVAL", "return redis.call('SMEMBERS', KEYS[1])", 1, "k")
+
+
+@pytest.mark.parametrize("odd", ["a", "", "01", "+1", "1_0", " 1", "1\0", "1.5", "9" * 30])
+def test_a_set_that_begins_with_integers_may_have_other_members(both: Both, odd: str) -> None:
+    both.do("SADD", "k", 10, 1, odd)
+    assert len(both.unordered("SMEMBERS", "k")) == 3

@@ -16,7 +16,7 @@ INT64_MIN: Final = -(2**63)
 INT64_MAX: Final = 2**63 - 1
 
 #: Length of -9223372036854775808.
-_INT64_TEXT_BYTES_MAX: Final = 20
+INT64_TEXT_BYTES_MAX: Final = 20
 # Without the possessive `++`, refusing a long text would take quadratic time.
 _DECIMAL = re.compile(rb"[+-]?(?:[0-9]++\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]+)?")
 _HEXADECIMAL = re.compile(rb"[+-]?0x(?:[0-9a-f]++\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?")
@@ -26,7 +26,7 @@ _INFINITY = re.compile(rb"[+-]?inf(?:inity)?")
 
 def parse_int64(text: bytes) -> int | None:
     """Returns the signed 64-bit integer whose canonical decimal form is `text`, or None."""
-    if len(text) > _INT64_TEXT_BYTES_MAX:
+    if len(text) > INT64_TEXT_BYTES_MAX:
         return None
     try:
         value = int(text)
@@ -44,7 +44,7 @@ def parse_double(text: bytes) -> float | None:
 
     Spaces, NaN and finite numbers that are out of range return None.
     """
-    if text.isdigit() and len(text) <= _INT64_TEXT_BYTES_MAX:
+    if text.isdigit() and len(text) <= INT64_TEXT_BYTES_MAX:
         return float(text)
     value = read_double(text)
     if value is None:

@@ -26,7 +26,7 @@ from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.session.reply_limit import check_reply_size, reply_bytes_max
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.lists.value import List, Splice
-from meridian_resp.types.sets.value import Set
+from meridian_resp.types.sets.value import Set, in_reply_order
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES
 from meridian_resp.types.sorted_sets.value import SortedSet
 
@@ -331,7 +331,7 @@ def _in_own_order(
 def _elements(value: List | Set | SortedSet) -> list[bytes]:
     if isinstance(value, List):
         return list(value.elements)
-    return list(value.members if isinstance(value, Set) else value.scores)
+    return list(in_reply_order(value.members) if isinstance(value, Set) else value.scores)
 
 
 def _text_order(pair: tuple[bytes | None, bytes]) -> tuple[bool, bytes]:

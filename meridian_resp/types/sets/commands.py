@@ -38,7 +38,7 @@ from meridian_resp.protocol.replies import (
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
-from meridian_resp.types.sets.value import Set
+from meridian_resp.types.sets.value import Set, in_reply_order
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.changes import Change
@@ -146,7 +146,7 @@ def smembers(context: Context, arguments: list[bytes]) -> Outcome:
     members = {} if current is None else current.members
     count = len(members)
     if count <= SLICE_ITEMS:
-        return BulkSet(members)
+        return BulkSet(in_reply_order(members))
     return long_reply(context, arguments, set_head(context, count), members, count, joined_bulks)
 
 
@@ -285,7 +285,7 @@ def sscan(context: Context, arguments: list[bytes]) -> Reply:
         return array([bulk(b"0"), EMPTY_ARRAY])
     pattern, count, _ = scan_options(arguments[3:])
     if current.is_small(context.settings):
-        cursor, found = 0, list(current.members)
+        cursor, found = 0, list(in_reply_order(current.members))
     else:
         cursor, found = current.access.scan(cursor, count)
     if pattern != b"*":

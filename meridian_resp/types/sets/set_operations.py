@@ -1,7 +1,7 @@
 """Unions, intersections and differences of sets.
 
 Results are in the order of the sets that they come from, so they do not depend on Python's hash
-seed.
+seed. Small replies of integers are sorted.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
 from meridian_resp.session.registry import Argument, Flag, Group, Keys
 from meridian_resp.types.sets.commands import UNORDERED, read_set, set_head
-from meridian_resp.types.sets.value import Set
+from meridian_resp.types.sets.value import Set, in_reply_order
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
@@ -169,7 +169,7 @@ def _reply(context: Context, arguments: list[bytes], operation: Operation) -> Ou
     size, parts = operation(_read_members(context, arguments[1:]))
     members = compute(context, arguments, arguments[1:], size, _collect(parts)).members
     if len(members) <= SLICE_ITEMS:
-        return BulkSet(members)
+        return BulkSet(in_reply_order(members))
     pieces = [set_head(context, len(members))]
 
     def steps() -> Steps[Reply]:

@@ -6,9 +6,10 @@ those of a `set` every time.
 
 from __future__ import annotations
 
+from collections.abc import Collection as Members
 from collections.abc import Iterable, Iterator
 from itertools import repeat
-from typing import TYPE_CHECKING, ClassVar, cast
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import msgspec
 
@@ -20,7 +21,7 @@ from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items
 from meridian_resp.keyspace.stored_dict import PART_COUNT_PEAK, StoredDict
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
-from meridian_resp.protocol.numbers import parse_int64
+from meridian_resp.protocol.numbers import INT64_TEXT_BYTES_MAX, parse_int64
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -30,6 +31,26 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Summary
     from meridian_resp.keyspace.jobs import Steps
     from meridian_resp.keyspace.stored_elements import StoredElements
+
+#: The default of `set-max-intset-entries`.
+_SORTED_MEMBERS_MAX: Final = 512
+
+
+def in_reply_order(members: Members[bytes]) -> Members[bytes]:
+    """Sorts a small set of integers, as Redis does. Other sets have no particular order.
+
+    Redis does not promise this, but programs that keep ids in sets come to depend on it.
+    """
+    if (
+        not 1 < len(members) <= _SORTED_MEMBERS_MAX
+        or not next(iter(members)).removeprefix(b"-").isdigit()
+        or max(map(len, members)) > INT64_TEXT_BYTES_MAX  # int() takes quadratic time
+    ):
+        return members
+    try:
+        return sorted(members, key=int)
+    except ValueError:
+        return members
 
 
 class PackedSet(msgspec.Struct, array_like=True):
