@@ -617,6 +617,7 @@ def _greet(settings: Settings) -> None:
     host = reachable_host(settings.bind)
     for warning in settings.start_warnings:
         logger.warning("%s", warning)
+    logger.info("Ready to accept connections")  # test fixtures wait for these words of Redis
     if settings.unixsocket:
         path = settings.located(settings.unixsocket)
         logger.info("Ready. Connect with: redis-cli -s %s", path)

@@ -73,6 +73,13 @@ def test_a_second_signal_ends_the_process_in_an_endless_script(tmp_path: Path) -
         assert wire.ask("GET a") == b"before"
 
 
+def test_the_log_has_the_ready_line_of_redis_once(tmp_path: Path) -> None:
+    """Test fixtures and containers wait for this line, and some count it."""
+    with running(tmp_path) as server:
+        assert server.stop() == 0
+    assert "".join(server.log).count("Ready to accept connections\n") == 1
+
+
 def test_a_closed_standard_output_keeps_the_exit_code(tmp_path: Path) -> None:
     server = launch(tmp_path, environment={"PYTHONUNBUFFERED": ""})
     server.wait_ready()
