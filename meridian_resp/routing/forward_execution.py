@@ -15,6 +15,7 @@ its client, except for the commands that scripts call.
 
 from __future__ import annotations
 
+import re
 from collections import Counter, deque
 from contextlib import suppress
 from functools import partial
@@ -24,8 +25,10 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from cluster.replication.quorum_waits import Failed, Failure, has_copies, need_of_copies
+from cluster.slots import hash_tag, slot_of
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
+from meridian_resp.commands.keyspace import scan_options
 from meridian_resp.config.users import RuleError
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
@@ -88,6 +91,7 @@ TRANSFER_ENDED: Final = (
 )
 #: Makes WAIT ask again. No client gets this text.
 _TOO_FEW_COPIES: Final = "TRYAGAIN The voters of the partition have changed"
+_GLOB_SYNTAX: Final = re.compile(rb"[*?[\\]")
 _ANSWERED: Final = Status.ANSWERED
 _COMMAND: Final = Kind.COMMAND
 _SCRIPTS: Final = Kind.SCRIPTS
@@ -98,6 +102,28 @@ def is_portable(spec: CommandSpec) -> bool:
     if not spec.keys or spec.group is Group.PUBSUB:
         return spec.full_name in _HARMLESS or spec.full_name in BACKUP_COMMANDS
     return spec.group is not Group.TRANSACTIONS and Flag.ADMIN not in spec.flags
+
+
+def check_portable(queue: list[tuple[CommandSpec, list[bytes]]], slot: int) -> None:
+    """Raises CommandError if a transaction cannot run on the leader of its slot."""
+    for spec, given in queue:
+        if not is_portable(spec) and slot_of_pattern(spec, split_level(given)[1]) != slot:
+            raise CommandError(
+                "EXECABORT Transaction discarded because of: its keys are on another node, and "
+                f"'{spec.full_name}' applies only to this node or connection"
+            )
+
+
+def slot_of_pattern(spec: CommandSpec, arguments: list[bytes]) -> int | None:
+    """Returns the slot of all keys that KEYS or SCAN can find, if its pattern has a hash tag."""
+    pattern = b"*"
+    if spec.full_name == "keys":
+        pattern = arguments[1]
+    elif spec.full_name == "scan":
+        with suppress(CommandError):
+            pattern = scan_options(arguments[2:], with_type=True)[0]
+    literal = _GLOB_SYNTAX.split(pattern, 1)[0]
+    return None if hash_tag(literal) == literal else slot_of(literal)
 
 
 class Executor(Protocol):
@@ -419,7 +445,7 @@ class ForwardExecution:
         elif partition is None:
             raise CommandError(MALFORMED)
         elif kind is Kind.TRANSACTION:
-            queue = [(self._find(split_level(one)[1], is_portable), one) for one in commands]
+            queue = [(self._find(split_level(one)[1], _may_be_queued), one) for one in commands]
             proxy.queue, proxy.queue_error = queue, False
             self._execute(proxy, [self._context.commands.names["exec"]])
             # Reset the session after EXEC, so that later requests take the plain path of dispatch.
@@ -522,7 +548,7 @@ class ForwardExecution:
         lane, request = self._lanes[self.running[proxy]], proxy.request
         now = self._context.server.monotonic()
         if proxy.is_blocked:
-            spec = self._find(request.commands[0], is_portable)
+            spec = self._find(request.commands[0], _may_be_queued)
             if Flag.BLOCKING in spec.flags:
                 # A copy, because a sender on this node subtracts the time from its object, too.
                 left = with_less_time(spec, request.commands[0], now - lane.running_since)
@@ -577,3 +603,8 @@ def _report(peer: Peer, requests: Iterable[ForwardedRequest]) -> None:
 
 def _has_room(peer: Peer) -> bool:
     return peer.reply_bytes + peer.queued_bytes < PEER_BYTES_MAX
+
+
+def _may_be_queued(spec: CommandSpec) -> bool:
+    """The sender forwards KEYS and SCAN if their pattern has the hash tag of the transaction."""
+    return is_portable(spec) or spec.full_name in ("keys", "scan")

@@ -34,7 +34,9 @@ from meridian_resp.routing.forward_execution import (
     NOT_READY,
     TRANSFER_ENDED,
     ProxySession,
+    check_portable,
     is_portable,
+    slot_of_pattern,
 )
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
@@ -503,10 +505,13 @@ class RoutedCommands:
         elif context.server.is_in_transaction:
             if self._routing.redirects(session):
                 raise CommandError(NOT_READY)
-            raise CommandError(
-                f"ERR A transaction or script cannot reach the keys of other nodes. Send "
-                f"{command.spec.name.upper()} on its own"
-            )
+            slot = slot_of_pattern(command.spec, arguments)
+            if slot is None or (tagged := self._served[slot]) is None:
+                raise CommandError(
+                    f"ERR A transaction or script cannot reach the keys of other nodes. Send "
+                    f"{command.spec.name.upper()} on its own"
+                )
+            partitions, database = [tagged], tagged.database
         else:
             return self._gathering.cover(session, command.spec, arguments, level, covered)
         for partition in partitions if context.script_client is None else ():
@@ -656,10 +661,7 @@ class RoutedCommands:
             raise CommandError(NOT_READY)
         self._check_slot(session, slot)
         if local is not None:
-            raise CommandError(
-                "EXECABORT Transaction discarded because of: its keys are on another node, and "
-                f"'{local.full_name}' applies only to this node or connection"
-            )
+            check_portable(queue, slot)
         for spec, given in queue if session.permissions else ():
             if refusal := refuse_queued(context, session, spec, given):
                 raise CommandError(exec_aborted(refusal))

@@ -113,6 +113,25 @@ async def test_commands_about_all_keys(
     assert await client.ask("KEYS *") == []
 
 
+@pytest.mark.parametrize("number", [2, 1, 4], ids=["leader", "replica", "other"])
+async def test_transactions_and_scripts_find_the_keys_of_a_hash_tag(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    """Bull empties a queue with KEYS in a transaction, and removes jobs with SCAN in a script."""
+    client, key, pattern = servers.connect(number), f"q:{{{B}}}:1", f"q:{{{B}}}:*"
+    replies = await client.ask(f"SET {B} 1", "MULTI", f"SET {key} 1", f"KEYS {pattern}", "EXEC")
+    assert replies == ["OK", [key]]
+    replies = await client.ask("MULTI", f"SCAN 0 MATCH {pattern}", f"GET {B}", "EXEC")
+    assert replies == [["0", [key]], "1"]
+    script = "return redis.call('SCAN', 0, 'MATCH', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 99)"
+    assert await client.ask(request("EVAL", script, 1, B, "*", pattern)) == ["0", [key]]
+    refused = "cannot reach the keys of other nodes"
+    for wide in ("*", f"{{{A}}}*", f"*{{{B}}}", f"{{{B}?}}", f"{{}}{{{B}}}*", f"{B}*"):
+        reply = await client.ask("MULTI", f"GET {B}", f"KEYS {wide}", "EXEC")
+        assert refused in reply[1] if number == 2 else reply.startswith("EXECABORT")
+        assert refused in await client.ask(request("EVAL", script, 1, B, pattern, wide))
+
+
 async def test_conditional_writes(servers: JoinedServers, autojump_clock: Clock) -> None:
     client, other = servers.connect(4), f"{{{A}}}other"
     assert (await client.ask(f"MSETEX 2 {A} 1 {B} 2")).startswith("CROSSSLOT")
