@@ -566,7 +566,8 @@ class RoutedCommands:
         called = common_slot(keys)
         is_write = bool(spec.flags & WRITING)
         if spec.full_name in FOR_PARTITIONS:
-            partitions = list(self._replicas.served.values())
+            tagged, served = slot_of_pattern(spec, arguments), self._replicas.served.values()
+            partitions = [one for one in served if tagged is None or tagged in one.slots]
         elif called is None or called == slot:
             return
         elif slot is None and (partition := self._served[called]) is not None:

@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import follow
@@ -244,3 +245,20 @@ async def test_a_script_publishes_only_committed_values(
     await reader.ask("PUBLISH news end")
     texts = [text for _, _, text in await subscriber.take()]
     assert texts == (["new", "end"] if is_committed else ["end"])
+
+
+async def test_a_script_that_lists_a_hash_tag_waits_only_for_its_partition(
+    autojump_clock: Clock,
+) -> None:
+    """Server 1 leads the partitions of A and B. Only that of B has a copy on server 4."""
+    async with joined(4) as servers:
+        maps = Maps.starting_with(servers.map)
+        maps.move(2, [node_id(1), node_id(2), node_id(4)])
+        await follow(servers, maps)
+        await servers.settle()
+        servers.isolate(4)
+        client, script = servers.connect(1), "return redis.call('KEYS', unpack(ARGV))"
+        await client.ask("CONSISTENCY ONE", f"MSET {{{A}}} 1 {{{B}}} 1", "CONSISTENCY ALL")
+        assert await client.ask(request("EVAL", script, 1, A, f"{{{A}}}*")) == [f"{{{A}}}"]
+        assert "NOQUORUM" in await client.ask(request("EVAL", script, 1, A, f"{{{B}}}*"))
+        assert "Wrong number" in await client.ask(request("EVAL", script, 1, A))
