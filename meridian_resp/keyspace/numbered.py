@@ -359,6 +359,7 @@ class NumberedDatabases:
             return
         for database, replacement in ((first, second), (second, first)):
             self._state.jobs.cancel(database)
+            self._state.listings.drop_database(database.index)
             for observer in self._state.observers or ():
                 observer.emptying(database, replacement)
         self._state.write_changes()

@@ -145,13 +145,15 @@ def test_a_scan_returns_keys_whose_deletion_was_undone() -> None:
     assert finish(scan.steps) == sorted(names)
 
 
-def test_a_scan_returns_keys_that_a_transaction_deletes_and_writes_again() -> None:
+@pytest.mark.parametrize("removal", ["DEL", "FLUSHDB", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 1 0"])
+def test_a_scan_returns_keys_that_a_transaction_removes_and_writes_again(removal: str) -> None:
     server, names = SimulatedServer().open(), [name.decode() for name in names_of(400)]
     scanner, writer = server.connect(), server.connect()
     writes = [f"SET {name} v" for name in names]
     server.ask(writer, *writes)
     cursor, first = parse(server.ask(scanner, "SCAN 0"))
-    server.ask(writer, "MULTI", "DEL " + " ".join(names[:200]), "SCAN 0", *writes[:200], "EXEC")
+    command = " ".join([removal, *names]) if removal == "DEL" else removal
+    server.ask(writer, "MULTI", command, *writes[200:], "SCAN 0", *writes[:200], "EXEC")
     _, rest = parse(server.ask(scanner, f"SCAN {cursor.decode()} COUNT 1000"))
     assert sorted(first + rest) == sorted(names_of(400))
 
