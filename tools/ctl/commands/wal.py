@@ -25,6 +25,7 @@ from storage.roll_forward import (
     BackedUp,
     GatheredLog,
     LoggedBatch,
+    Manifests,
     SegmentFile,
     is_archived,
     roll_forward,
@@ -106,11 +107,13 @@ def _point(text: str) -> Callable[[LoggedBatch], bool]:
 
 def run_history(options: argparse.Namespace) -> Iterator[Line]:
     """Shows the times of each segment, and of each change to whole databases."""
-    log = GatheredLog([open_directory(path) for path in options.log])
+    directories = [open_directory(path) for path in options.log]
+    manifests = Manifests(directories, None, 0)  # first, because the log of a running server grows
+    log = GatheredLog(directories)
     if not log.headers:
         raise Failure(f"there are no log segments in {', '.join(options.log)}")
     log.check_superseded()
-    is_complete = True
+    is_complete, end_offset = True, max(header.base_offset for header in log.headers.values())
     for number, items in groupby(_across_gaps(log), _segment_number):
         first_ms, last_ms, events = 0, 0, []
         for item in items:
@@ -119,6 +122,7 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
                 events.append(Line(str(item), {"event": "gap", "problem": str(item)}))
                 continue
             first_ms, last_ms = first_ms or item.time_ms, item.time_ms
+            end_offset = max(end_offset, item.end_offset)
             if any(key == KEYSPACES_KEY for key, _ in item.entries):
                 events.append(_change_line(item))
         if number is not None:
@@ -129,6 +133,7 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
         yield from events
     if not is_complete:
         raise Failure("the log is incomplete. Times after a gap need a copy from after that gap")
+    manifests.check_complete(end_offset)
 
 
 def _across_gaps(log: GatheredLog) -> Iterator[LoggedBatch | StorageError]:

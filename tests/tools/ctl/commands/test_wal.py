@@ -32,6 +32,7 @@ from storage.options import StorageOptions
 from storage.os_files import OsFileSystem
 from storage.records import WriteBatch, encode_string
 from storage.roll_forward import LoggedBatch, roll_forward
+from storage.wal.format import HEADER_BYTES
 from storage.wal.log_state import LogState, log_edit
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
@@ -170,6 +171,24 @@ def test_history_continues_after_a_gap(tmp_path: Path, capsys: pytest.CaptureFix
     ]  # fmt: skip
     assert output.out.count("databases were flushed") == 3
     assert "incomplete" in output.err
+
+
+@pytest.mark.parametrize("loss", ["file", "header"])
+def test_history_reports_the_loss_of_the_newest_segment(
+    loss: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    add_segments(tmp_path, 3)
+    assert main(["wal", "history", str(tmp_path)]) == 0
+    capsys.readouterr()
+    newest = tmp_path / segment_name(3)
+    if loss == "file":
+        newest.unlink()
+    else:
+        newest.write_bytes(bytes(HEADER_BYTES) + newest.read_bytes()[HEADER_BYTES:])
+    assert main(["wal", "history", str(tmp_path)]) == 1
+    output = capsys.readouterr()
+    assert "segment 2: " in output.out
+    assert "the newest segment is missing or damaged" in output.err
 
 
 def test_history_does_not_read_all_files_again_after_each_gap(
