@@ -17,7 +17,7 @@ from meridian_resp.keyspace.system_records import COUNTS_KEY, KEYSPACES_KEY
 from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
-from storage.errors import CorruptionError, LogGapError, StorageError
+from storage.errors import CorruptionError, FormatVersionError, LogGapError, StorageError
 from storage.filenames import CURRENT, LOCK, UNFINISHED, FileKind
 from storage.group_logs import has_entries
 from storage.os_files import OsFileSystem, sync_directory
@@ -108,7 +108,10 @@ def _point(text: str) -> Callable[[LoggedBatch], bool]:
 def run_history(options: argparse.Namespace) -> Iterator[Line]:
     """Shows the times of each segment, and of each change to whole databases."""
     directories = [open_directory(path) for path in options.log]
-    manifests = Manifests(directories, None, 0)  # first, because the log of a running server grows
+    manifests: list[Manifests] = []
+    for files in directories:  # first, because the log of a running server grows
+        with suppress(FormatVersionError):  # its segments may be readable nevertheless
+            manifests.append(Manifests([files], None, 0))
     log = GatheredLog(directories)
     if not log.headers:
         raise Failure(f"there are no log segments in {', '.join(options.log)}")
@@ -133,7 +136,8 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
         yield from events
     if not is_complete:
         raise Failure("the log is incomplete. Times after a gap need a copy from after that gap")
-    manifests.check_complete(end_offset)
+    for manifest in manifests:
+        manifest.check_complete(end_offset)
 
 
 def _across_gaps(log: GatheredLog) -> Iterator[LoggedBatch | StorageError]:

@@ -191,6 +191,16 @@ def test_history_reports_the_loss_of_the_newest_segment(
     assert "the newest segment is missing or damaged" in output.err
 
 
+def test_history_does_not_need_a_manifest_of_its_own_version(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("storage.manifest.log.FORMAT", 99)
+        add_segments(tmp_path, 2)
+    assert main(["wal", "history", str(tmp_path)]) == 0
+    assert "segment 2: " in capsys.readouterr().out
+
+
 def test_history_does_not_read_all_files_again_after_each_gap(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
