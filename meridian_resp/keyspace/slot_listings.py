@@ -69,7 +69,7 @@ class SlotListings:
 
     def __init__(self) -> None:
         self.kept: list[SlotListing] = []
-        #: The databases that were flushed or swapped since the last transaction ended.
+        #: The databases that `drop_database` was called for since the last transaction ended.
         self.replaced: set[int] = set()
 
     def find(self, index: int, keyspace_id: int, slot: int, bound: int) -> SlotListing | None:
@@ -93,8 +93,8 @@ class SlotListings:
     def drop_replaced(self) -> None:
         """Must be called at the end of a transaction or script if `replaced` is not empty.
 
-        It may have flushed or swapped a database, made a listing, and then written the old keys
-        again. For other clients, those keys have existed all the time.
+        The transaction may have flushed or swapped a database, made a listing, and then written
+        the old keys again. For other clients, those keys have existed all the time.
         """
         self.kept = [one for one in self.kept if one.index not in self.replaced]
         self.replaced.clear()
