@@ -270,13 +270,15 @@ class Manifests:
             for entry in batch.entries:
                 self._unseen.pop(entry, None)
 
-    def check_history(self, end_offset: int) -> None:
+    def check(self, end_offset: int, *, is_complete: bool) -> None:
         """Raises RollForwardError if a manifest contradicts the batches up to this offset."""
         for directory in self._unseen.values():
             log = self._logs[directory]
             # After a failed sync, the manifest can have system records from beyond its tables.
             if log.base_offset < end_offset and log.durable_offset <= end_offset:
                 raise _conflict(directory, "the log before it")
+        if is_complete:
+            self.check_complete(end_offset)
 
     def check_complete(self, end_offset: int) -> None:
         """Raises RollForwardError if a directory had durable writes after this offset."""
@@ -344,9 +346,7 @@ def roll_forward(
     if last is None or last.end_offset <= base_end:
         wanted = "" if is_too_late is None else " and before that point"
         raise RollForwardError(f"the log has no write that was made after the copy{wanted}")
-    manifests.check_history(last.end_offset)
-    if is_too_late is None:
-        manifests.check_complete(last.end_offset)
+    manifests.check(last.end_offset, is_complete=is_too_late is None)
     # This segment is not flushed, because its salt links the result to later segments.
     _write_segment(target, last)
     yield last
