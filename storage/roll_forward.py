@@ -236,60 +236,6 @@ class GatheredLog:
             )
 
 
-class Manifests:
-    """Compares a log with the manifests of the data directories that it comes from.
-
-    Args:
-        copied, copied_offset: the manifest of the copy, and the offset of its system records.
-    """
-
-    def __init__(
-        self, logs: Sequence[FileSystem], copied: ManifestState | None, copied_offset: int
-    ) -> None:
-        self._logs: dict[str, LogState] = {}
-        #: Flushed system records that the log has not shown yet, with their directory.
-        self._unseen: dict[Entry, str] = {}
-        known = {} if copied is None else decode_system_records(copied.values)
-        for files in logs:
-            with suppress(CorruptionError, OSError):  # that may be the reason for the recovery
-                if not files.exists(CURRENT):
-                    continue
-                state = read_manifest(files)
-                log = self._logs[files.directory] = log_state(state)
-                if log.base_offset >= copied_offset:
-                    records = decode_system_records(state.values).items() - known.items()
-                    self._unseen |= dict.fromkeys(records, files.directory)
-
-    def note(self, batch: LoggedBatch) -> None:
-        """Raises RollForwardError if the tables of a directory end with another batch."""
-        known_ids = 0, batch.header.start_id
-        for directory, log in self._logs.items():
-            if log.base_offset == batch.end_offset and log.previous_id not in known_ids:
-                raise _conflict(directory, "the log before it")
-        if self._unseen:
-            for entry in batch.entries:
-                self._unseen.pop(entry, None)
-
-    def check(self, end_offset: int, *, is_complete: bool) -> None:
-        """Raises RollForwardError if a manifest contradicts the batches up to this offset."""
-        for directory in self._unseen.values():
-            log = self._logs[directory]
-            # After a failed sync, the manifest can have system records from beyond its tables.
-            if log.base_offset < end_offset and log.durable_offset <= end_offset:
-                raise _conflict(directory, "the log before it")
-        if is_complete:
-            self.check_complete(end_offset)
-
-    def check_complete(self, end_offset: int) -> None:
-        """Raises RollForwardError if a directory had durable writes after this offset."""
-        for directory, log in self._logs.items():
-            if log.durable_offset > end_offset:
-                raise RollForwardError(
-                    f"the newest segment is missing or damaged: the log ends at offset "
-                    f"{end_offset}, but {directory} had writes up to offset {log.durable_offset}"
-                )
-
-
 def roll_forward(
     base: FileSystem | BackedUp | None,
     logs: Sequence[FileSystem],
@@ -316,7 +262,7 @@ def roll_forward(
     start = LogState() if copied is None else log_state(copied)
     offset = base.position.end_offset if isinstance(base, BackedUp) else start.base_offset
     # First, because the log of a running server grows.
-    manifests = Manifests(logs, copied, offset)
+    manifests = _Manifests(logs, copied, offset)
     log, base_end = _begin(base, logs, target, start)
     last: LoggedBatch | None = None
     is_reached = is_too_late is None
@@ -350,6 +296,20 @@ def roll_forward(
     # This segment is not flushed, because its salt links the result to later segments.
     _write_segment(target, last)
     yield last
+
+
+def check_complete(states: Mapping[str, LogState], end_offset: int) -> None:
+    """Raises RollForwardError if a data directory had durable writes after the end of the log.
+
+    Args:
+        states: the log state in the manifest of each directory, by its path.
+    """
+    for directory, state in states.items():
+        if state.durable_offset > end_offset:
+            raise RollForwardError(
+                f"the newest segment is missing or damaged: the log ends at offset "
+                f"{end_offset}, but {directory} had writes up to offset {state.durable_offset}"
+            )
 
 
 def _check_link(backup: BackedUp, batch: LoggedBatch) -> None:
@@ -398,6 +358,51 @@ def _begin(
         log = GatheredLog([base, *logs], start.first_number)
         _copy_tables(base, target, [log.headers[listed.number] for listed in start.segments])
     return log, base_end
+
+
+class _Manifests:
+    """Compares a log with the manifests of the data directories that it comes from.
+
+    Args:
+        copied, copied_offset: the manifest of the copy, and the offset of its system records.
+    """
+
+    def __init__(
+        self, logs: Sequence[FileSystem], copied: ManifestState | None, copied_offset: int
+    ) -> None:
+        self._logs: dict[str, LogState] = {}
+        #: Flushed system records that the log has not shown yet, with their directory.
+        self._unseen: dict[Entry, str] = {}
+        known = {} if copied is None else decode_system_records(copied.values)
+        for files in logs:
+            with suppress(CorruptionError, OSError):  # that may be the reason for the recovery
+                if not files.exists(CURRENT):
+                    continue
+                state = read_manifest(files)
+                log = self._logs[files.directory] = log_state(state)
+                if log.base_offset >= copied_offset:
+                    records = decode_system_records(state.values).items() - known.items()
+                    self._unseen |= dict.fromkeys(records, files.directory)
+
+    def note(self, batch: LoggedBatch) -> None:
+        """Raises RollForwardError if the tables of a directory end with another batch."""
+        known_ids = 0, batch.header.start_id
+        for directory, log in self._logs.items():
+            if log.base_offset == batch.end_offset and log.previous_id not in known_ids:
+                raise _conflict(directory, "the log before it")
+        if self._unseen:
+            for entry in batch.entries:
+                self._unseen.pop(entry, None)
+
+    def check(self, end_offset: int, *, is_complete: bool) -> None:
+        """Raises RollForwardError if a manifest contradicts the batches up to this offset."""
+        for directory in self._unseen.values():
+            log = self._logs[directory]
+            # After a failed sync, the manifest can have system records from beyond its tables.
+            if log.base_offset < end_offset and log.durable_offset <= end_offset:
+                raise _conflict(directory, "the log before it")
+        if is_complete:
+            check_complete(self._logs, end_offset)
 
 
 def _logged_batch(segment: SegmentReader, offset: int, payload: bytes) -> LoggedBatch:

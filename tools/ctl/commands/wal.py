@@ -17,20 +17,21 @@ from meridian_resp.keyspace.system_records import COUNTS_KEY, KEYSPACES_KEY
 from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
-from storage.errors import CorruptionError, FormatVersionError, LogGapError, StorageError
+from storage.errors import CorruptionError, LogGapError, StorageError
 from storage.filenames import CURRENT, LOCK, UNFINISHED, FileKind
 from storage.group_logs import has_entries
+from storage.manifest.log import read_manifest
 from storage.os_files import OsFileSystem, sync_directory
 from storage.roll_forward import (
     BackedUp,
     GatheredLog,
     LoggedBatch,
-    Manifests,
     SegmentFile,
+    check_complete,
     is_archived,
     roll_forward,
 )
-from storage.wal.log_state import LogState
+from storage.wal.log_state import LogState, log_state
 from storage.wal.reader import SegmentReader
 from tools.ctl.backup.continuing import Continuing
 from tools.ctl.backup.files import is_backup
@@ -108,15 +109,21 @@ def _point(text: str) -> Callable[[LoggedBatch], bool]:
 def run_history(options: argparse.Namespace) -> Iterator[Line]:
     """Shows the times of each segment, and of each change to whole databases."""
     directories = [open_directory(path) for path in options.log]
-    manifests: list[Manifests] = []
-    for files in directories:  # first, because the log of a running server grows
-        with suppress(FormatVersionError):  # its segments may be readable nevertheless
-            manifests.append(Manifests([files], None, 0))
+    states: dict[str, LogState] = {}
+    for files in directories:  # before the segments, because the log of a running server grows
+        try:
+            if files.exists(CURRENT):
+                states[files.directory] = log_state(read_manifest(files))
+        except (StorageError, OSError) as error:
+            note = f"cannot check whether {files.directory} has its newest segment: {error}"
+            yield Line(f"note: {note}", {"event": "note", "text": note})
     log = GatheredLog(directories)
     if not log.headers:
         raise Failure(f"there are no log segments in {', '.join(options.log)}")
     log.check_superseded()
-    is_complete, end_offset = True, max(header.base_offset for header in log.headers.values())
+    is_complete = True
+    # The newest segment may have no records.
+    end_offset = max(header.base_offset for header in log.headers.values())
     for number, items in groupby(_across_gaps(log), _segment_number):
         first_ms, last_ms, events = 0, 0, []
         for item in items:
@@ -136,8 +143,8 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
         yield from events
     if not is_complete:
         raise Failure("the log is incomplete. Times after a gap need a copy from after that gap")
-    for manifest in manifests:
-        manifest.check_complete(end_offset)
+    with explained("To restore the earlier writes, pass --before to wal restore"):
+        check_complete(states, end_offset)
 
 
 def _across_gaps(log: GatheredLog) -> Iterator[LoggedBatch | StorageError]:

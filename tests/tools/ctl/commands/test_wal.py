@@ -189,6 +189,23 @@ def test_history_reports_the_loss_of_the_newest_segment(
     output = capsys.readouterr()
     assert "segment 2: " in output.out
     assert "the newest segment is missing or damaged" in output.err
+    assert "pass --before to wal restore" in output.err
+
+
+def test_history_accepts_a_directory_whose_writes_are_all_flushed(tmp_path: Path) -> None:
+    add_segments(tmp_path, 1)
+
+    async def flush() -> None:
+        engine = Engine(StorageOptions(str(tmp_path), workers=0, segment_bytes_override=4096))
+        async with engine.maintenance():
+            await engine.background_step()
+            engine.store.seal_nowait()
+            while engine.store.seals:
+                await engine.background_step()
+
+    trio.run(flush)
+    assert not (tmp_path / segment_name(1)).exists()
+    assert main(["wal", "history", str(tmp_path)]) == 0
 
 
 def test_history_does_not_need_a_manifest_of_its_own_version(
@@ -198,7 +215,8 @@ def test_history_does_not_need_a_manifest_of_its_own_version(
         patch.setattr("storage.manifest.log.FORMAT", 99)
         add_segments(tmp_path, 2)
     assert main(["wal", "history", str(tmp_path)]) == 0
-    assert "segment 2: " in capsys.readouterr().out
+    output = capsys.readouterr().out
+    assert output.startswith("note: cannot check whether") and "segment 2: " in output
 
 
 def test_history_does_not_read_all_files_again_after_each_gap(
