@@ -499,8 +499,8 @@ class Keyspace:
     def end_transaction(self) -> None:
         state = self.state
         state.is_counting = False
-        if state.listings.replaced:
-            state.listings.drop_replaced()
+        if state.listings.to_drop_again:
+            state.listings.drop_again()
         if state.written_bytes > _LONG_RECORD_BYTES:
             state.long_bytes += state.written_bytes
             self.limit_transaction()

@@ -69,8 +69,8 @@ class SlotListings:
 
     def __init__(self) -> None:
         self.kept: list[SlotListing] = []
-        #: The databases that `drop_database` was called for since the last transaction ended.
-        self.replaced: set[int] = set()
+        #: The databases whose listings are dropped again when the next transaction ends.
+        self.to_drop_again: set[int] = set()
 
     def find(self, index: int, keyspace_id: int, slot: int, bound: int) -> SlotListing | None:
         """Returns a complete listing that covers the hash `bound`."""
@@ -88,16 +88,16 @@ class SlotListings:
 
     def drop_database(self, index: int) -> None:
         self.kept = [one for one in self.kept if one.index != index]
-        self.replaced.add(index)
+        self.to_drop_again.add(index)
 
-    def drop_replaced(self) -> None:
-        """Must be called at the end of a transaction or script if `replaced` is not empty.
+    def drop_again(self) -> None:
+        """Drops the listings of `to_drop_again` at the end of a transaction or script.
 
         The transaction may have flushed or swapped a database, made a listing, and then written
         the old keys again. For other clients, those keys have existed all the time.
         """
-        self.kept = [one for one in self.kept if one.index not in self.replaced]
-        self.replaced.clear()
+        self.kept = [one for one in self.kept if one.index not in self.to_drop_again]
+        self.to_drop_again.clear()
 
     def clear(self) -> None:
         """Must be called if deletions are undone, or a replica becomes a primary."""

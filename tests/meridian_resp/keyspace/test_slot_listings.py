@@ -158,6 +158,20 @@ def test_a_scan_returns_keys_that_a_transaction_removes_and_writes_again(removal
     assert sorted(first + rest) == sorted(names_of(400))
 
 
+def test_transactions_after_a_flush_do_not_slow_down_a_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    runner = with_keys(names := names_of(1000))
+    runner.run("FLUSHDB")
+    runner.run("MSET", *[word for name in names for word in (name, b"v")])
+    reads, scan = count_reads(runner, monkeypatch), Scan(runner)
+    for _ in scan.steps:
+        runner.keyspace.begin_transaction()
+        runner.keyspace.end_transaction()
+    assert sorted(scan.found) == sorted(names)
+    assert len(reads) < 10 * len(names)
+
+
 def test_a_transaction_does_not_read_the_slot_again_for_its_own_deletions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
