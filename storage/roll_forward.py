@@ -132,6 +132,9 @@ def is_archived(name: str) -> bool:
 class GatheredLog:
     """The segments of several directories as one log.
 
+    A server may be running on the directories. If it removes a segment, the copy in its archive is
+    read instead. Segments that it begins after the construction are not part of the log.
+
     Args:
         first_number: earlier segments are ignored.
 
@@ -139,7 +142,8 @@ class GatheredLog:
         headers: by segment number.
 
     Raises:
-        RollForwardError: two files have the same segment number, but different headers.
+        RollForwardError: two files have the same segment number, but different headers. Or a
+            segment was removed meanwhile, and no directory has an archived copy.
         CorruptionError, FormatVersionError, OSError: a header cannot be read.
     """
 
@@ -148,22 +152,54 @@ class GatheredLog:
         self._copies: dict[str, list[SegmentFile]] = {}
         #: The highest durable mark of each segment, and the path of the copy that has it.
         self._marks: dict[int, tuple[int, str]] = {}
-        for files in directories:
+        self._directories = directories
+        listed = self._list()
+        last_number = max(listed.values(), default=0)
+        # The first listing misses a segment that moves to a directory that was already listed.
+        for file, number in (listed | self._list()).items():
+            if first_number <= number <= last_number:
+                self._add(file, number)
+
+    def _list(self) -> dict[SegmentFile, int]:
+        """Returns the segment files of all directories, with their numbers."""
+        numbers = {}
+        for files in self._directories:
             for name in files.names():
                 archived = ARCHIVED_NAME.fullmatch(name)
                 kind, number = parse_name(f"{archived[1]}.wal" if archived else name) or (None, 0)
-                if kind is FileKind.SEGMENT and number >= first_number:
-                    self._add(SegmentFile(files, name), number)
+                if kind is FileKind.SEGMENT:
+                    numbers[SegmentFile(files, name)] = number
+        return numbers
 
     def _add(self, file: SegmentFile, number: int) -> None:
-        if (found := file.header()) is None:
+        try:
+            found = file.header()
+        except FileNotFoundError:
+            self._replace_removed(file, number)
+            return
+        if found is None:
             return
         header, durable_offset = found
         copies = self._copies.setdefault(segment_name(number), [])
         if self.headers.setdefault(number, header) != header:
             raise _conflict(copies[0].path, file.path)
-        copies.append(file)
+        if file not in copies:
+            copies.append(file)
         self._marks[number] = max(self._marks.get(number, (0, "")), (durable_offset, file.path))
+
+    def _replace_removed(self, removed: SegmentFile, number: int) -> None:
+        """Uses the archived copies of a segment instead. Other copies may lack its last writes."""
+        files = [file for file, found in self._list().items() if found == number]
+        archived = [file for file in files if is_archived(file.name)]
+        if is_archived(removed.name) or not archived:
+            raise LogGapError(
+                f"{removed.path} was removed meanwhile, probably by a running server. Add its "
+                "wal-archive-dir if you left it out, and run the command again"
+            )
+        for file in archived:
+            self._add(file, number)
+        with suppress(KeyError, ValueError):  # its header was never read
+            self._copies[segment_name(number)].remove(removed)
 
     def check_superseded(self) -> None:
         """Raises RollForwardError if a segment would supersede durable records."""
@@ -181,14 +217,20 @@ class GatheredLog:
 
         A header comes from memory, because each call of `batches` asks for all later ones.
         """
+        _, number = parse_name(name) or (None, 0)
         if (offset, length) == (0, HEADER_BYTES):
-            _, number = parse_name(name) or (None, 0)
             return self.headers[number].encode(self._marks[number][0])
         copies = self._copies[name]
-        best, data = copies[0], copies[0].read()
+        best, data = None, b""
         # Only gzip shows a wrong read of the last records, so other files are read twice.
-        for copy in copies[1:] + [one for one in copies if not is_archived(one.name)]:
-            other = copy.read()
+        for copy in copies + [one for one in copies if not is_archived(one.name)]:
+            try:
+                other = copy.read()
+            except FileNotFoundError:
+                self._replace_removed(copy, number)
+                return self.read(name, offset, length)
+            if best is None:
+                best, data = copy, other
             if other == data:
                 continue
             ours, theirs = _records(data, best.path), _records(other, copy.path)

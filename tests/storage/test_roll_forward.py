@@ -7,6 +7,7 @@ import gzip
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -253,6 +254,52 @@ def test_one_wrong_read_does_not_drop_the_newest_writes(
     monkeypatch.setattr(server.files, "read", read_wrongly)
     assert server.restore(base)[1] == server.now_ms
     assert not wrong
+
+
+def overtake(server: Server, calls: int) -> None:
+    """Lets the server archive all its segments after this many calls on its directory."""
+    counter = count()
+
+    def on_call(*_: object) -> None:
+        if next(counter) == calls:
+            server.files.on_call = None
+            server.write()
+            trio.run(server.flush)
+            server.run(1)
+
+    server.files.on_call = on_call
+
+
+@pytest.mark.parametrize("has_base", [False, True])
+def test_running_server_may_archive_its_segments_at_any_moment(
+    tmp_path: Path, has_base: bool
+) -> None:
+    for calls in count():
+        server = Server(tmp_path / str(calls))
+        server.run(3)
+        base = server.copy() if has_base else None
+        server.write(2)
+        server.engine.store.seal_nowait()
+        server.write(2)
+        start_ms = server.now_ms
+        overtake(server, calls)
+        restored, last_ms = server.restore(base)
+        assert last_ms >= start_ms, calls
+        assert contents(restored) == server.states[last_ms], calls
+        if server.now_ms == start_ms:
+            break
+    assert calls > 8
+
+
+def test_segment_that_moves_to_an_unknown_archive_is_missed(server: Server) -> None:
+    server.write()
+    earlier = server.copy()
+    server.write()
+    log = GatheredLog([earlier, server.files])
+    trio.run(server.flush)
+    server.work()
+    with pytest.raises(RollForwardError, match=r"removed.*Add its wal-archive-dir"):
+        log.read(log.names()[-1])
 
 
 def test_missing_newest_segment_is_refused(server: Server) -> None:
