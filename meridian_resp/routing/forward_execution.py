@@ -28,7 +28,7 @@ from cluster.replication.quorum_waits import Failed, Failure, has_copies, need_o
 from cluster.slots import hash_tag, slot_of
 from meridian_resp import errors
 from meridian_resp.commands.consistency import ALL_LEVELS, split_level
-from meridian_resp.commands.keyspace import scan_options
+from meridian_resp.commands.keyspace import scan_cursor, scan_options
 from meridian_resp.config.users import RuleError
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
@@ -107,7 +107,11 @@ def is_portable(spec: CommandSpec) -> bool:
 def check_portable(queue: list[tuple[CommandSpec, list[bytes]]], slot: int) -> None:
     """Raises CommandError if a transaction cannot run on the leader of its slot."""
     for spec, given in queue:
-        if not is_portable(spec) and slot_of_pattern(spec, split_level(given)[1]) != slot:
+        try:
+            is_allowed = is_portable(spec) or slot_of_pattern(spec, split_level(given)[1]) == slot
+        except CommandError:
+            continue  # this command fails in the same way on every node
+        if not is_allowed:
             raise CommandError(
                 "EXECABORT Transaction discarded because of: its keys are on another node, and "
                 f"'{spec.full_name}' applies only to this node or connection"
@@ -115,13 +119,17 @@ def check_portable(queue: list[tuple[CommandSpec, list[bytes]]], slot: int) -> N
 
 
 def slot_of_pattern(spec: CommandSpec, arguments: list[bytes]) -> int | None:
-    """Returns the slot of all keys that KEYS or SCAN can find, if its pattern has a hash tag."""
+    """Returns the slot of all keys that KEYS or SCAN can find, if its pattern has a hash tag.
+
+    Raises:
+        CommandError: the arguments of SCAN are invalid.
+    """
     pattern = b"*"
     if spec.full_name == "keys":
         pattern = arguments[1]
     elif spec.full_name == "scan":
-        with suppress(CommandError):
-            pattern = scan_options(arguments[2:], with_type=True)[0]
+        scan_cursor(arguments[1])
+        pattern = scan_options(arguments[2:], with_type=True)[0]
     literal = _GLOB_SYNTAX.split(pattern, 1)[0]
     return None if hash_tag(literal) == literal else slot_of(literal)
 

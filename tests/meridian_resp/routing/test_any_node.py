@@ -132,6 +132,16 @@ async def test_transactions_and_scripts_find_the_keys_of_a_hash_tag(
         assert refused in await client.ask(request("EVAL", script, 1, B, pattern, wide))
 
 
+@pytest.mark.parametrize("number", [2, 1, 4], ids=["leader", "replica", "other"])
+async def test_invalid_options_of_scan_fail_only_that_command_of_a_transaction(
+    servers: JoinedServers, autojump_clock: Clock, number: int
+) -> None:
+    client, scan = servers.connect(number), f"SCAN 0 MATCH {{{B}}}* COUNT 0"
+    assert await client.ask("MULTI", f"SET {B} 1", scan, "EXEC") == ["OK", "ERR syntax error"]
+    reply = await client.ask(request("EVAL", "return redis.pcall('SCAN', 0, 'COUNT')", 1, B))
+    assert reply == "ERR syntax error"
+
+
 async def test_conditional_writes(servers: JoinedServers, autojump_clock: Clock) -> None:
     client, other = servers.connect(4), f"{{{A}}}other"
     assert (await client.ask(f"MSETEX 2 {A} 1 {B} 2")).startswith("CROSSSLOT")
