@@ -6,8 +6,9 @@ handler that replaces the page with zeros, so that the thread continues. The che
 then fails, and the command returns an error that names the file.
 
 This is safe for tables, since checksums cover all their bytes, and for log segments that are being
-flushed, since the end of their records is known. For any other file, SIGBUS ends the process as
-usual. The runtimes of Java and Go handle SIGBUS in a similar way.
+flushed, since the end of their records is known. In a segment that point-in-time recovery reads,
+the durable mark shows missing records. For any other file, SIGBUS ends the process as usual. The
+runtimes of Java and Go handle SIGBUS in a similar way.
 
 The handler is a Python function. This is safe, because SIGBUS is synchronous: the thread is
 copying from the map and holds the interpreter lock, so the handler is an ordinary call from C to

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
     from storage.backups import LogPosition
     from storage.blocking import Result
-    from storage.files import FileSystem
+    from storage.files import FileSystem, Mapped
     from storage.read_view import Entry
 
 #: This many compressed bytes contain the header of a segment.
@@ -63,6 +63,10 @@ _COMPRESSED_HEAD_BYTES: Final = 1 << 17
 _COPY_BYTES: Final = 1 << 22
 #: Each flush replays the manifest. If that kept growing, a recovery would take quadratic time.
 _SEGMENTS_PER_MANIFEST: Final = 16
+#: A directory is listed again if a running server removes a segment right after the listing.
+_LISTINGS_MAX: Final = 10
+
+_MarkedHeader = tuple[SegmentHeader, int]
 
 
 @frozen
@@ -89,16 +93,22 @@ class BackedUp:
 
 @frozen
 class SegmentFile:
-    """A log segment in a data directory, or its compressed copy in an archive."""
+    """A log segment in a data directory, or its compressed copy in an archive.
+
+    Attributes:
+        mapped: keeps the segment readable if a server removes it. It is used only then, because a
+            map returns zeros instead of an I/O error.
+    """
 
     files: FileSystem
     name: str
+    mapped: Mapped | None = None
 
     @property
     def path(self) -> str:
         return os.path.join(self.files.directory, self.name)
 
-    def header(self) -> tuple[SegmentHeader, int] | None:
+    def header(self) -> _MarkedHeader | None:
         """Returns the header and its durable mark; None if the segment was never used."""
         for _ in range(2):  # one wrong read must not hide the newest segment
             if found := decode_header(self.read(HEADER_BYTES), self.path):
@@ -112,7 +122,12 @@ class SegmentFile:
             CorruptionError: a compressed copy is damaged or truncated.
         """
         if not is_archived(self.name):
-            return self.files.read(self.name, 0, length)
+            try:
+                return self.files.read(self.name, 0, length)
+            except FileNotFoundError:
+                if self.mapped is None:
+                    raise
+                return bytes(self.mapped[: None if length < 0 else length])
         stream = zlib.decompressobj(GZIP_WINDOW_BITS)
         packed = self.files.read(self.name, 0, _COMPRESSED_HEAD_BYTES if length > 0 else -1)
         try:
@@ -132,8 +147,8 @@ def is_archived(name: str) -> bool:
 class GatheredLog:
     """The segments of several directories as one log.
 
-    A server may be running on the directories. If it removes a segment, the copy in its archive is
-    read instead. Segments that it begins after the construction are not part of the log.
+    A server may write, archive and remove segments meanwhile. The log has at least the records
+    that existed at its construction. It holds a file descriptor for each uncompressed segment.
 
     Args:
         first_number: earlier segments are ignored.
@@ -142,8 +157,7 @@ class GatheredLog:
         headers: by segment number.
 
     Raises:
-        RollForwardError: two files have the same segment number, but different headers. Or a
-            segment was removed meanwhile, and no directory has an archived copy.
+        RollForwardError: two files have the same segment number, but different headers.
         CorruptionError, FormatVersionError, OSError: a header cannot be read.
     """
 
@@ -152,54 +166,25 @@ class GatheredLog:
         self._copies: dict[str, list[SegmentFile]] = {}
         #: The highest durable mark of each segment, and the path of the copy that has it.
         self._marks: dict[int, tuple[int, str]] = {}
-        self._directories = directories
-        listed = self._list()
-        last_number = max(listed.values(), default=0)
-        # The first listing misses a segment that moves to a directory that was already listed.
-        for file, number in (listed | self._list()).items():
-            if first_number <= number <= last_number:
-                self._add(file, number)
+        # Archives are listed last, because a server archives a segment before it removes it.
+        opened = [_open_segments(files, first_number) for files in directories]
+        for files, segments in zip(directories, opened, strict=True):
+            for name in filter(is_archived, files.names()):
+                if (number := _segment_number(name)) >= first_number:
+                    file = SegmentFile(files, name)
+                    self._add(file, number, file.header())
+            for file, found in segments:
+                self._add(file, _segment_number(file.name), found)
 
-    def _list(self) -> dict[SegmentFile, int]:
-        """Returns the segment files of all directories, with their numbers."""
-        numbers = {}
-        for files in self._directories:
-            for name in files.names():
-                archived = ARCHIVED_NAME.fullmatch(name)
-                kind, number = parse_name(f"{archived[1]}.wal" if archived else name) or (None, 0)
-                if kind is FileKind.SEGMENT:
-                    numbers[SegmentFile(files, name)] = number
-        return numbers
-
-    def _add(self, file: SegmentFile, number: int) -> None:
-        try:
-            found = file.header()
-        except FileNotFoundError:
-            self._replace_removed(file, number)
-            return
+    def _add(self, file: SegmentFile, number: int, found: _MarkedHeader | None) -> None:
         if found is None:
             return
         header, durable_offset = found
         copies = self._copies.setdefault(segment_name(number), [])
         if self.headers.setdefault(number, header) != header:
             raise _conflict(copies[0].path, file.path)
-        if file not in copies:
-            copies.append(file)
+        copies.append(file)
         self._marks[number] = max(self._marks.get(number, (0, "")), (durable_offset, file.path))
-
-    def _replace_removed(self, removed: SegmentFile, number: int) -> None:
-        """Uses the archived copies of a segment instead. Other copies may lack its last writes."""
-        files = [file for file, found in self._list().items() if found == number]
-        archived = [file for file in files if is_archived(file.name)]
-        if is_archived(removed.name) or not archived:
-            raise LogGapError(
-                f"{removed.path} was removed meanwhile, probably by a running server. Add its "
-                "wal-archive-dir if you left it out, and run the command again"
-            )
-        for file in archived:
-            self._add(file, number)
-        with suppress(KeyError, ValueError):  # its header was never read
-            self._copies[segment_name(number)].remove(removed)
 
     def check_superseded(self) -> None:
         """Raises RollForwardError if a segment would supersede durable records."""
@@ -217,20 +202,14 @@ class GatheredLog:
 
         A header comes from memory, because each call of `batches` asks for all later ones.
         """
-        _, number = parse_name(name) or (None, 0)
         if (offset, length) == (0, HEADER_BYTES):
+            number = _segment_number(name)
             return self.headers[number].encode(self._marks[number][0])
         copies = self._copies[name]
-        best, data = None, b""
+        best, data = copies[0], copies[0].read()
         # Only gzip shows a wrong read of the last records, so other files are read twice.
-        for copy in copies + [one for one in copies if not is_archived(one.name)]:
-            try:
-                other = copy.read()
-            except FileNotFoundError:
-                self._replace_removed(copy, number)
-                return self.read(name, offset, length)
-            if best is None:
-                best, data = copy, other
+        for copy in copies[1:] + [one for one in copies if not is_archived(one.name)]:
+            other = copy.read()
             if other == data:
                 continue
             ours, theirs = _records(data, best.path), _records(other, copy.path)
@@ -352,6 +331,33 @@ def check_complete(states: Mapping[str, LogState], end_offset: int) -> None:
                 f"the newest segment is missing or damaged: the log ends at offset "
                 f"{end_offset}, but {directory} had writes up to offset {state.durable_offset}"
             )
+
+
+def _segment_number(name: str) -> int:
+    """Returns the number of a segment or its archived copy; -1 for other files."""
+    archived = ARCHIVED_NAME.fullmatch(name)
+    kind, number = parse_name(f"{archived[1]}.wal" if archived else name) or (None, 0)
+    return number if kind is FileKind.SEGMENT else -1
+
+
+def _open_segments(
+    files: FileSystem, first_number: int
+) -> list[tuple[SegmentFile, _MarkedHeader | None]]:
+    """Returns the uncompressed segments of a directory, mapped and with their headers."""
+
+    def attempt() -> list[tuple[SegmentFile, _MarkedHeader | None]]:
+        opened = []
+        for name in files.names():
+            if not is_archived(name) and _segment_number(name) >= first_number:
+                # The header comes first: the file may grow, and the map must reach the mark.
+                found = SegmentFile(files, name).header()
+                opened.append((SegmentFile(files, name, files.map(name)), found))
+        return opened
+
+    for _ in range(_LISTINGS_MAX - 1):
+        with suppress(FileNotFoundError):
+            return attempt()
+    return attempt()
 
 
 def _check_link(backup: BackedUp, batch: LoggedBatch) -> None:

@@ -291,15 +291,32 @@ def test_running_server_may_archive_its_segments_at_any_moment(
     assert calls > 8
 
 
-def test_segment_that_moves_to_an_unknown_archive_is_missed(server: Server) -> None:
-    server.write()
-    earlier = server.copy()
-    server.write()
-    log = GatheredLog([earlier, server.files])
+def test_removed_segment_is_read_without_its_archive(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    server.write(3)
+    log = GatheredLog([server.files])
     trio.run(server.flush)
     server.work()
-    with pytest.raises(RollForwardError, match=r"removed.*Add its wal-archive-dir"):
-        log.read(log.names()[-1])
+    assert not server.files.exists(segment_name(1))
+    assert [batch.time_ms for batch in log.batches(LogState())] == [1001, 1002, 1003]
+
+
+def test_removed_segment_is_not_replaced_by_that_of_another_history(tmp_path: Path) -> None:
+    """The operator passes the archive from before a recovery. Segment 1 has the same header."""
+    for calls in count():
+        old, new = Server(tmp_path / f"old{calls}"), Server(tmp_path / f"new{calls}", seed=1)
+        old.write(2)
+        new.start(old.copy())
+        new.states, new.now_ms = dict(old.states), old.now_ms + 100
+        old.run(8)
+        new.write()
+        start_ms = new.now_ms
+        overtake(new, calls)
+        with pytest.raises((RollForwardError, CorruptionError)):
+            list(roll_forward(None, [old.archive, new.files], CrashableFileSystem()))
+        if new.now_ms == start_ms:
+            break
+    assert calls > 4
 
 
 def test_missing_newest_segment_is_refused(server: Server) -> None:
