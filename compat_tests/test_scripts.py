@@ -301,6 +301,15 @@ struct.unpack('i', 'abc')
 struct.unpack('s', 'abc')
 struct.unpack('c0', 'abc')
 struct.unpack('i', 'abcd', 0)
+struct.unpack('>I4', redis.call('GET', 'missing'))
+struct.unpack('c0', {})
+struct.unpack('b', 'a', 'x')
+struct.unpack({}, 'a')
+struct.pack({})
+struct.size({})
+return {struct.unpack('c2', 12)}
+return {struct.unpack('i0', 'a')}
+return {struct.unpack('b', 'ab', '2')}
 return {bit.tobit(0xffffffff), bit.tobit(2^40 + 5), bit.tobit(1.5), bit.tobit('7')}
 return {bit.bnot(0), bit.band(12, 10, 8), bit.bor(1, 2, 4), bit.bxor(5, 3, -1)}
 return {bit.lshift(1, 31), bit.lshift(3, 33), bit.rshift(-1, 28), bit.arshift(-256, 4)}

@@ -12,8 +12,25 @@ local SIZES = {
   b = 1, B = 1, h = 2, H = 2, l = 8, L = 8, T = 8, f = 4, d = 8, x = 1,
 }
 
+local function wrong_type(value, place, name, expected)
+  local given = type(value)
+  error(format("bad argument #%d to '%s' (%s expected, got %s)", place, name, expected, given), 0)
+end
+
+local function need_number(value, place, name)
+  return tonumber(value) or wrong_type(value, place, name, 'number')
+end
+
+local function need_string(value, place, name)
+  if type(value) == 'number' then
+    return tostring(value)
+  end
+  return type(value) == 'string' and value or wrong_type(value, place, name, 'string')
+end
+
 -- An iterator over the options of a format: option, size, padding before it.
 local function options(text, name)
+  text = need_string(text, 1, name)
   local at, is_little, align = 1, true, 1
 
   local function number(default)
@@ -90,7 +107,7 @@ local function integer(text, at, size, is_little, is_signed)
   local most = size > 8 and 8 or size
   local first = is_little and at + most - 1 or at + size - most
   local step = is_little and -1 or 1
-  local is_negative = is_signed and byte(text, first) >= 128
+  local is_negative = is_signed and most > 0 and byte(text, first) >= 128
   local high, low = 0, 0
   for place = 0, most - 1 do
     local value = byte(text, first + place * step)
@@ -103,14 +120,6 @@ local function integer(text, at, size, is_little, is_signed)
   end
   -- One addition, so that the result is rounded once.
   return is_negative and -(high * 4294967296 + (low + 1)) or high * 4294967296 + low
-end
-
-local function need_number(value, place)
-  local number = tonumber(value)
-  if not number then
-    error(format("bad argument #%d to 'pack' (number expected, got %s)", place, type(value)), 0)
-  end
-  return number
 end
 
 local function pack(text, ...)
@@ -126,19 +135,13 @@ local function pack(text, ...)
     if option == 'x' then
       piece = '\0'
     elseif option == 'f' or option == 'd' then
-      local number = need_number(values[argument], argument + 1)
+      local number = need_number(values[argument], argument + 1, 'pack')
       argument = argument + 1
       piece = option == 'f' and floats.pack_float(number) or floats.pack_double(number)
       piece = is_little and reverse(piece) or piece
     elseif option == 'c' or option == 's' then
-      local value = values[argument]
+      local value = need_string(values[argument], argument + 1, 'pack')
       argument = argument + 1
-      if type(value) ~= 'string' and type(value) ~= 'number' then
-        error(
-          format("bad argument #%d to 'pack' (string expected, got %s)", argument, type(value)), 0
-        )
-      end
-      value = tostring(value)
       if size == 0 then
         size = #value
       elseif #value < size then
@@ -149,7 +152,7 @@ local function pack(text, ...)
         piece = piece .. '\0'
       end
     else
-      local number = need_number(values[argument], argument + 1)
+      local number = need_number(values[argument], argument + 1, 'pack')
       argument = argument + 1
       piece = integer_bytes(number, size, is_little)
     end
@@ -164,13 +167,14 @@ local function too_short()
 end
 
 local function unpack_data(text, data, position)
-  position = position == nil and 1 or floor(tonumber(position) or 0)
+  local next_option = options(text, 'unpack')
+  data = need_string(data, 2, 'unpack')
+  position = position == nil and 1 or floor(need_number(position, 3, 'unpack'))
   if position < 1 then
     error("bad argument #3 to 'unpack' (offset must be 1 or greater)", 0)
   end
   position = position - 1
   local results, count = {}, 0
-  local next_option = options(text, 'unpack')
   while true do
     local option, size, padding, is_little = next_option(position)
     if not option then
