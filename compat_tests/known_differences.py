@@ -409,6 +409,23 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "The libraries are written in Lua. Most of these results of Redis are undefined in C.",
     ),
     KnownDifference(
+        "script-special-values",
+        "a negative zero or `0/0` as an argument of redis.call; `error('not enough memory', 0)`",
+        "passes `-0`, and on x86 `-nan`; `pcall` catches the error",
+        "passes `0` and `nan`; the error ends the script",
+        "Python receives whole numbers as integers, and prints NaN without a sign. Lua 5.1 "
+        "reports a lack of memory with the same string.",
+    ),
+    KnownDifference(
+        "script-busy",
+        "a client whose command ran just before a script that exceeds busy-reply-threshold",
+        "gets its reply while the script runs, and then BUSY",
+        "may get no reply until the script ends, and its next commands wait too. Send SCRIPT KILL "
+        "on a new connection",
+        "The commands of a tick are logged together when it ends. A reply must not acknowledge or "
+        "show a write that is not in the log.",
+    ),
+    KnownDifference(
         "script-patterns",
         "string.find, match, gmatch and gsub in a script",
         "accept any pattern",
