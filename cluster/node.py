@@ -357,6 +357,9 @@ class ClusterNode:
     def send(self, endpoint: Endpoint, message: PeerMessage) -> bool:
         return self.peers.send(endpoint, message)
 
+    def publication_backlog_bytes(self) -> int:
+        return self.peers.publication_backlog_bytes()
+
     def drop(self, link: PeerLink, reason: str) -> None:
         assert isinstance(link, Link)
         self.peers.drop(link, reason)

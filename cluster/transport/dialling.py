@@ -11,13 +11,21 @@ any were dropped, the endpoint is dialled when the backoff ends.
 from __future__ import annotations
 
 from random import Random
+from typing import NamedTuple
 
 from cluster.identity import Endpoint
 from cluster.transport.options import TransportOptions
 
 
+class Destination(NamedTuple):
+    """Identifies an outgoing link. Published messages have their own link to each endpoint."""
+
+    endpoint: Endpoint
+    is_for_publications: bool
+
+
 class Dial:
-    """The backoff state of one endpoint.
+    """The backoff state of one destination.
 
     Attributes:
         failures: since the last stable link.
@@ -25,12 +33,15 @@ class Dial:
         is_wanted: a message was sent to the endpoint since the last failure.
     """
 
-    __slots__ = ("_options", "_rng", "endpoint", "failures", "is_wanted", "retry_at")
+    __slots__ = (
+        "_options", "_rng", "destination", "endpoint", "failures", "is_wanted", "retry_at",
+    )  # fmt: skip
 
-    def __init__(self, endpoint: Endpoint, options: TransportOptions, rng: Random) -> None:
+    def __init__(self, destination: Destination, options: TransportOptions, rng: Random) -> None:
         self._options = options
         self._rng = rng
-        self.endpoint = endpoint
+        self.destination = destination
+        self.endpoint = destination.endpoint
         self.failures = 0
         self.retry_at = float("-inf")
         self.is_wanted = False
@@ -51,7 +62,7 @@ class Dial:
         self.is_wanted = False
 
     def end_backoff(self, now: float) -> None:
-        """Ends the backoff, because the peer has connected to this node."""
+        """Ends the backoff, because another link to the peer has come up."""
         self.retry_at = min(self.retry_at, now)
 
     def is_forgettable(self, now: float) -> bool:

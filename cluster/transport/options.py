@@ -24,6 +24,7 @@ class TransportOptions:
         jitter: the largest fraction by which that delay is randomly shortened.
         keepalive_s: time without output after which a keepalive is sent.
         silence_s: time without input after which a link is considered broken.
+        stall_s: publishers do not wait for a peer that has accepted no bytes for this long.
         idle_s: time without messages after which an outgoing link is closed.
         pause_s: a timer that is this late means that this process was paused.
         forget_s: how long the backoff state of an unused endpoint is kept.
@@ -48,6 +49,7 @@ class TransportOptions:
     jitter: float = 0.5
     keepalive_s: float = 5.0
     silence_s: float = 20.0
+    stall_s: float = 3.0
     idle_s: float = 300.0
     pause_s: float = 1.0
     forget_s: float = 60.0
@@ -75,6 +77,7 @@ class TransportOptions:
             ("back_off_min_s", 0 < self.back_off_min_s <= longest, "above 0, to back_off_max_s"),
             ("jitter", 0 <= self.jitter < 1, "0 to below 1"),
             ("keepalive_s", 0 < self.keepalive_s < self.silence_s / 2, "below half silence_s"),
+            ("stall_s", self.stall_s > 0, "more than 0"),
             ("idle_s", self.idle_s > 0, "more than 0"),
             ("pause_s", self.pause_s > 0, "more than 0"),
             ("forget_s", self.forget_s > 0, "more than 0"),

@@ -6,6 +6,10 @@ end of the tick. So a link costs one read and one send per tick.
 `send(endpoint, message)` uses the outgoing link to that endpoint and opens it if necessary.
 Replies use the link of their request (`Link.send`).
 
+Published messages have a second outgoing link. A peer may deliver them slowly, and they would then
+delay heartbeats and replication, even if only the socket buffers held them. The failures of that
+link are not reported to the handler.
+
 Invariants:
 * Only `flush` closes connections. Otherwise a descriptor could be reused within a tick and receive
   the readiness of the old connection.
@@ -27,13 +31,13 @@ from typing import Protocol
 from attrs import evolve
 
 from cluster.identity import Endpoint, is_loopback
-from cluster.transport.dialling import Dial
+from cluster.transport.dialling import Destination, Dial
 from cluster.transport.handshake import Handshake, Refusal
 from cluster.transport.hello import CHALLENGE_BYTES, PeerIdentity
 from cluster.transport.link import Link, LinkState, Traffic
 from cluster.transport.link_core import LinkCore
 from cluster.transport.link_timers import Duty, LinkTimers
-from cluster.transport.messages import PeerMessage
+from cluster.transport.messages import PeerMessage, Publications
 from cluster.transport.network import (
     Acceptor,
     NumericNames,
@@ -134,8 +138,8 @@ class PeerSockets:
         self._handler = handler
         self._is_closed = False
 
-        self._dials: dict[Endpoint, Dial] = {}
-        self._outgoing: dict[Endpoint, Link] = {}
+        self._dials: dict[Destination, Dial] = {}
+        self._outgoing: dict[Destination, Link] = {}
         self._by_number: dict[int, Link] = {}
         #: Unauthenticated inbound links, oldest first.
         self._pending: dict[Link, None] = {}
@@ -170,13 +174,22 @@ class PeerSockets:
         Returns False if the queue is full or the endpoint is in backoff. A queued message is still
         lost if the connection fails.
         """
-        link = self._outgoing.get(endpoint)
+        destination = Destination(endpoint, isinstance(message, Publications))
+        link = self._outgoing.get(destination)
         if link is None:
-            link = self._dial(endpoint)
+            link = self._dial(destination)
             if link is None:
                 self._traffic.dropped += 1
                 return False
         return link.send(message)
+
+    def publication_backlog_bytes(self) -> int:
+        """Returns the longest queue of published messages for a peer that is still reading."""
+        since, longest = self._monotonic() - self._options.stall_s, 0
+        for destination, link in self._outgoing.items():
+            if destination.is_for_publications and link.is_up and link.sent_at > since:
+                longest = max(longest, link.queued_bytes)
+        return longest
 
     def _touch(self, link: Link, message: PeerMessage | None) -> None:
         """Marks a link for the next flush; with None, counts a dropped message."""
@@ -331,14 +344,14 @@ class PeerSockets:
             queue_bytes_max=self._options.queue_bytes_max,
         )
 
-    def _dial(self, endpoint: Endpoint) -> Link | None:
+    def _dial(self, destination: Destination) -> Link | None:
         """Starts connecting; returns None during a backoff or at `links_max`."""
         if len(self._outgoing) >= self._options.links_max:
             return None
         now = self._monotonic()
-        dial = self._dials.get(endpoint)
+        dial = self._dials.get(destination)
         if dial is None:
-            dial = self._dials[endpoint] = Dial(endpoint, self._options, self._rng)
+            dial = self._dials[destination] = Dial(destination, self._options, self._rng)
         if not dial.may_try(now):
             dial.is_wanted = True
             self._wake_at(dial.retry_at)
@@ -347,7 +360,7 @@ class PeerSockets:
         self._traffic.dialled += 1
         link = Link(self._core(is_outgoing=True), dial=dial, touch=self._touch)
         link.expires_at = now + self._options.connect_timeout_s
-        self._outgoing[endpoint] = link
+        self._outgoing[destination] = link
         self._wake_at(link.expires_at)
         self._connect(link, now)
         return link
@@ -456,11 +469,13 @@ class PeerSockets:
             if not (self._first_host or own.is_loopback):
                 self._first_host = own.host
         self._wake_at(now + self._options.keepalive_s)
-        dial = self._dials.get(peer.endpoint)
-        if dial is not None and not link.is_outgoing:
-            dial.end_backoff(now)
-            if dial.is_wanted:
-                self._wake_at(now)
+        # If two outgoing links ended each other's backoff, a peer that drops them would get none.
+        for is_for_publications in (True,) if link.is_outgoing else (False, True):
+            dial = self._dials.get(Destination(peer.endpoint, is_for_publications))
+            if dial is not None and dial is not link.dial:
+                dial.end_backoff(now)
+                if dial.is_wanted:
+                    self._wake_at(now)
         if link.core.has_output:
             self._mark_dirty(link)
         self._handler.on_link_up(link)
@@ -491,16 +506,16 @@ class PeerSockets:
             self._traffic.lost += 1
         dial = link.dial
         if dial is not None:
-            del self._outgoing[dial.endpoint]
+            del self._outgoing[dial.destination]
             if is_deliberate:
-                del self._dials[dial.endpoint]
+                del self._dials[dial.destination]
             else:
                 dial.fail(now, up_s=now - link.up_at if was_up else 0.0)
                 self._traffic.dial_failures += not was_up
                 self._wake_at(dial.next_check())
         level = logging.INFO if was_up else logging.DEBUG
         logger.log(level, "Link to %s (%s) ended: %s", link.endpoint, link.address, reason)
-        if self._is_closed:
+        if self._is_closed or (dial is not None and dial.destination.is_for_publications):
             return
         if was_up:
             self._handler.on_link_down(link, reason)
@@ -560,12 +575,12 @@ class PeerSockets:
         for link in self._all_links():
             self._look_after(link, timers.judge(link, now), now)
         for dial in list(self._dials.values()):
-            if dial.endpoint in self._outgoing:
+            if dial.destination in self._outgoing:
                 continue
             if dial.is_wanted and dial.may_try(now):
-                self._dial(dial.endpoint)
+                self._dial(dial.destination)
             elif dial.is_forgettable(now):
-                del self._dials[dial.endpoint]
+                del self._dials[dial.destination]
             else:
                 timers.wake_at(dial.next_check())
 
@@ -597,9 +612,9 @@ class PeerSockets:
         return [link.view() for link in self._by_number.values() if link.is_up]
 
     def statistics(self) -> PeerStatistics:
-        resting = sum(endpoint not in self._outgoing for endpoint in self._dials)
+        resting = {one.endpoint for one in self._dials if one not in self._outgoing}
         return self._traffic.statistics(
-            self._all_links(), failed_endpoints=resting, refused=self._refusals.counts()
+            self._all_links(), failed_endpoints=len(resting), refused=self._refusals.counts()
         )
 
     def _all_links(self) -> list[Link]:

@@ -307,7 +307,7 @@ class Forwarding:
         raise NotYet
 
     def report_room(self) -> None:
-        """Must be called when a partition is no longer full."""
+        """Must be called when a partition is no longer full, or publishers may continue."""
         sessions, self._without_room = self._without_room, {}
         for session in sessions:
             session.is_waiting = False

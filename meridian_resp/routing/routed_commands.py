@@ -16,9 +16,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from cluster.replication.quorum_waits import Failure
 from cluster.slots import slot_of
 from meridian_resp.commands.access_checks import refuse_queued
 from meridian_resp.commands.consistency import at_level, split_level
@@ -32,7 +29,6 @@ from meridian_resp.routing.forward_execution import (
     FOR_PARTITIONS,
     NEEDS_LEADER,
     NOT_READY,
-    TRANSFER_ENDED,
     ProxySession,
     check_portable,
     is_portable,
@@ -40,6 +36,7 @@ from meridian_resp.routing.forward_execution import (
 )
 from meridian_resp.routing.forwarding import STOPPING
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
+from meridian_resp.routing.held_steps import HeldTransfer, LastArguments
 from meridian_resp.routing.messages import LAST_RESORT, USERS_PROTOCOL, ForwardedRequest, Kind
 from meridian_resp.routing.replicas import ONE, level_after_watch
 from meridian_resp.routing.routing import common_slot
@@ -51,7 +48,6 @@ from meridian_resp.session.outcomes import (
     WaitForKeys,
     may_block,
     run_to_end,
-    with_last_arguments,
 )
 from meridian_resp.session.registry import WRITING, Flag, Group
 from meridian_resp.session.reply_limit import reply_bytes_max
@@ -59,9 +55,8 @@ from meridian_resp.transfer.backups import BACKUP_COMMANDS, checked_slot
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Generator, Sequence
+    from collections.abc import Generator, Sequence
 
-    from cluster.replication.quorum_waits import Failed
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.connections import Connections
@@ -81,9 +76,9 @@ _EVAL_NAMES: Final = {"evalsha": "eval", "evalsha_ro": "eval_ro"}
 _OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
 #: Commands without keys that must not overtake the client's forwarded requests.
 _ORDERED: Final = frozenset({
-    "publish", "spublish", "wait", "waitaof",
-    "dbsize", "cluster|countkeysinslot", "cluster|getkeysinslot",
+    "wait", "waitaof", "dbsize", "cluster|countkeysinslot", "cluster|getkeysinslot",
 })  # fmt: skip
+_PUBLISHING: Final = frozenset({"publish", "spublish"})
 
 
 class _Command:
@@ -98,83 +93,6 @@ class _Command:
         self.is_blocking = Flag.BLOCKING in spec.flags
         self.is_script = Flag.SCRIPT in spec.flags
         self.is_for_replicas = Flag.READONLY in spec.flags and not self.is_script
-
-
-class _HeldTransfer:
-    """Delays MIGRATE until the values that it has read have their quorum. Implements `Held`."""
-
-    def __init__(
-        self,
-        send: Callable[[], Awaitable[Reply]],
-        partition: Partition,
-        hold_reply: Callable[[], None],
-    ) -> None:
-        self._send = send
-        self._partition = partition
-        self._hold_reply = hold_reply
-        self._settled = trio.Event()
-        self._refusal = ""
-
-    async def run(self) -> Reply:
-        await self._settled.wait()
-        if self._refusal:
-            raise CommandError(self._refusal)
-        return await self._send()
-
-    def before_reply(self) -> None:
-        """The command may start again only if nothing was sent. A refusal needs no quorum."""
-        if not self._refusal:
-            try:
-                self._hold_reply()
-            except (RunAgain, CommandError):
-                raise CommandError(TRANSFER_ENDED) from None
-        elif self._partition.is_closed:
-            self._hold_reply()
-
-    def release(self) -> None:
-        self._settled.set()
-
-    def fail(self, text: str, failed: Failed) -> None:
-        if failed.reason is Failure.TIMEOUT:
-            self._refusal = text.partition(";")[0] + "; nothing was done"
-        else:
-            self._refusal = "TRYAGAIN No key was sent, because the last writes may be lost"
-        self._settled.set()
-
-
-class _LastArguments:
-    """Replaces the last arguments of a blocked command on release. Implements `Held`."""
-
-    def __init__(
-        self,
-        replicas: Replicas,
-        partition: Partition,
-        session: Session,
-        arguments: list[bytes],
-        last: Sequence[bytes],
-    ) -> None:
-        self._replicas = replicas
-        self._partition = partition
-        self._session = session
-        self._arguments = arguments
-        self._last = last
-
-    def hold(self) -> None:
-        group = self._partition.group
-        self._replicas.core.wait(self, [(group, group.majority)])
-
-    def release(self) -> None:
-        if self._partition.is_closed:  # the data that the command has read may be undone
-            return
-        self._arguments[:] = with_last_arguments(self._arguments, self._last)
-        if isinstance(self._session, ProxySession):
-            self._session.replace_last_arguments(self._last)
-
-    def fail(self, text: str, failed: Failed) -> None:
-        """Tries again while the command waits here. Otherwise it restarts with its arguments."""
-        is_lost = self._partition.is_closed or failed.reason is Failure.LEADERSHIP_LOST
-        if self._session.is_blocked and not (self._session.is_gone or is_lost):
-            self.hold()
 
 
 class RoutedCommands:
@@ -213,6 +131,8 @@ class RoutedCommands:
                 runnable.handler = partial(self._route_backup, command)
             elif name in ("script|load", "script|flush"):
                 runnable.handler = partial(self._change_scripts, command)
+            elif name in _PUBLISHING:
+                runnable.handler = partial(self._publish, command)
             elif name in _ORDERED or (runnable.spec.container == "function" and command.is_write):
                 runnable.handler = partial(self._run_in_order, command)
             elif keys and runnable.spec.group is not Group.PUBSUB:
@@ -340,7 +260,7 @@ class RoutedCommands:
         else:
             outcome.before_reply = hold_reply
             if command.spec.name == "migrate":
-                held = _HeldTransfer(outcome.work, partitions[0], hold_reply)
+                held = HeldTransfer(outcome.work, partitions[0], hold_reply)
                 outcome.work, outcome.before_reply = held.run, held.before_reply
                 self._replicas.core.wait(held, session.needs[-1:])
 
@@ -469,7 +389,7 @@ class RoutedCommands:
         """
         partition, arguments = self._served[slot_of(wait.keys[0])], list(given)
         assert partition is not None, "the command has just run here"
-        _LastArguments(self._replicas, partition, session, arguments, wait.last_arguments).hold()
+        LastArguments(self._replicas, partition, session, arguments, wait.last_arguments).hold()
         return arguments
 
     # --- commands without keys ---
@@ -480,6 +400,13 @@ class RoutedCommands:
         if not _must_run_here(context):
             self._forwarding.require_idle(context.session)
             if command.is_script and command.is_write and self._replicas.overfilled:
+                self._forwarding.wait_for_room(context.session)
+        return command.handler(context, arguments)
+
+    def _publish(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
+        if not _must_run_here(context):
+            self._forwarding.require_idle(context.session)
+            if context.server.pubsub.is_congested:
                 self._forwarding.wait_for_room(context.session)
         return command.handler(context, arguments)
 
@@ -639,6 +566,9 @@ class RoutedCommands:
         if local or not keys or not all(one.is_settled for one in session.watch_requests.values()):
             self._forwarding.require_idle(session)
         if (local or not keys) and not _must_run_here(context) and self._lacks_room(queue, keys):
+            self._forwarding.wait_for_room(session)
+        is_congested = context.server.pubsub.is_congested and not _must_run_here(context)
+        if is_congested and any(spec.name in _PUBLISHING for spec, _ in queue):
             self._forwarding.wait_for_room(session)
         watched = _watched_versions(session)
         if watched is None:

@@ -261,8 +261,10 @@ class ClusterServing:
             self._is_fsync_always = is_always
             replicas.core.set_fsync_always(is_always)
         messages = replicas.commit(writes, now)
-        if self._publishing.batches:
-            self._publishing.send_released()
+        if self._publishing.batches or self._pubsub.is_congested:
+            self._publishing.send_released(now)
+            if self._publishing.update_congestion():
+                self.forwarding.report_room()
         if self._tracking.is_active:
             self._feed.subscribe()
         self.connections.send(messages, now)

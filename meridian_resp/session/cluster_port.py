@@ -113,6 +113,9 @@ class ClusterPort(Protocol):
         full.
         """
 
+    def publication_backlog_bytes(self) -> int:
+        """Returns the longest queue of published messages for a node that is still reading."""
+
     def drop(self, link: PeerLink, reason: str) -> None:
         """Ends a link, because it cannot be used any more."""
 

@@ -28,6 +28,8 @@ _OVERHEAD_BYTES: Final = 64
 #: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
 #: so the check at the end of the tick is not enough.
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
+#: On a cluster node, publishers wait while a tick or a link has more bytes of messages.
+CONGESTED_BYTES: Final = 4 << 20
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
 
@@ -112,7 +114,9 @@ class PubSub:
         outgoing: on a cluster node, the messages of this tick. routing/publications.py delivers
             them on all nodes, including this one.
         script_clients: on a cluster node, the clients whose scripts have published in this tick.
-        queued_bytes: size of the messages of this and earlier ticks that it has not delivered.
+        outgoing_bytes: size of `outgoing`.
+        queued_bytes: size of the messages of this and earlier ticks that are not delivered yet.
+        is_congested: publishers should wait. It is reset by routing/publications.py.
     """
 
     def __init__(
@@ -130,7 +134,8 @@ class PubSub:
         self._queued_bytes_max = queued_bytes_max
         self.outgoing: list[Publication] = []
         self.script_clients: set[Session] = set()
-        self.queued_bytes = 0
+        self.outgoing_bytes = self.queued_bytes = 0
+        self.is_congested = False
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
         self.patterns = Topics(b"p", lambda session: session.patterns, _count_common)
         self.shard_channels = Topics(
@@ -183,7 +188,11 @@ class PubSub:
         if self.queued_bytes > self._queued_bytes_max:
             return False
         self.outgoing.append(message)
-        self.queued_bytes += len(message.channel) + len(message.text) + _OVERHEAD_BYTES
+        size = len(message.channel) + len(message.text) + _OVERHEAD_BYTES
+        self.outgoing_bytes += size
+        self.queued_bytes += size
+        if self.outgoing_bytes > CONGESTED_BYTES:
+            self.is_congested = True
         if self.queued_bytes > self._queued_bytes_max:
             logger.warning(
                 "Published messages fill half of peer-queue-max. Until they are sent, PUBLISH "

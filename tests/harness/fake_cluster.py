@@ -121,6 +121,7 @@ class FakeCluster:
         self.claim = Claim(self.own_id, SlotSet())
         self.announced: list[tuple[str, int]] = []
         self.link_views: list[LinkView] = []
+        self.backlog_bytes = 0
         self.figures = STATISTICS
         self.metadata_status = METADATA
         #: The requests in order, and their results.
@@ -199,6 +200,9 @@ class FakeCluster:
         self.asked.append(request)
         self.on_request(request)
         return self.answer(request)
+
+    def publication_backlog_bytes(self) -> int:
+        return self.backlog_bytes
 
     def links(self) -> Sequence[LinkView]:
         return list(self.link_views)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.identity import Endpoint
-from cluster.transport.dialling import Dial
+from cluster.transport.dialling import Destination, Dial
 from cluster.transport.options import TransportOptions
 
 OPTIONS = TransportOptions()
@@ -14,7 +14,7 @@ OPTIONS = TransportOptions()
 
 def dial(seed: int = 1) -> Dial:
     """An endpoint that was never tried."""
-    return Dial(Endpoint("10.0.0.1", 7400), OPTIONS, Random(seed))
+    return Dial(Destination(Endpoint("10.0.0.1", 7400), False), OPTIONS, Random(seed))
 
 
 @given(st.integers(0, 2**32), st.integers(1, 100))

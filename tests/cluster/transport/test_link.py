@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from cluster.identity import Endpoint
-from cluster.transport.dialling import Dial
+from cluster.transport.dialling import Destination, Dial
 from cluster.transport.handshake import Handshake
 from cluster.transport.link import Link, LinkState
 from cluster.transport.link_core import LinkCore
@@ -30,7 +30,7 @@ class Desk:
         handshake = Handshake(identity_of(1), b"", is_outgoing=True, challenge=bytes(32))
         self.link = Link(
             LinkCore(handshake, tls=None, queue_bytes_max=1000),
-            dial=Dial(ENDPOINT, options, Random(1)),
+            dial=Dial(Destination(ENDPOINT, False), options, Random(1)),
             touch=lambda link, message: self.touched.append(message),
         )
 

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from cluster.identity import Endpoint
-from cluster.transport.dialling import Dial
+from cluster.transport.dialling import Destination, Dial
 from cluster.transport.handshake import Handshake
 from cluster.transport.link import Link, LinkState
 from cluster.transport.link_core import LinkCore
@@ -20,7 +20,8 @@ def link(state: LinkState, *, is_outgoing: bool = True) -> Link:
     """A link at time 0 that is given up at 5."""
     handshake = Handshake(identity_of(1), b"", is_outgoing=is_outgoing, challenge=bytes(32))
     core = LinkCore(handshake, tls=None, queue_bytes_max=OPTIONS.queue_bytes_max)
-    dial = Dial(Endpoint("10.0.0.2", 7400), OPTIONS, Random(1)) if is_outgoing else None
+    destination = Destination(Endpoint("10.0.0.2", 7400), is_for_publications=False)
+    dial = Dial(destination, OPTIONS, Random(1)) if is_outgoing else None
     made = Link(core, dial=dial, touch=lambda link, message: None)
     made.state = state
     made.expires_at = 5.0

@@ -14,6 +14,7 @@ from cluster.transport.messages import (
     GroupMessages,
     NodeStateRequest,
     PeerMessage,
+    Publications,
 )
 from cluster.transport.network import SocketNetwork
 from meridian_resp.server.io import READABLE
@@ -116,6 +117,48 @@ def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
     assert first.peers.statistics().dropped == 1
     group.run()
     assert len(second.received) == 1 + 4 + 1 and first.peers.statistics().queued_bytes == 0
+
+
+def test_published_messages_delay_no_other_message() -> None:
+    group, first, second = joined()
+    large = Publications([(False, b"news", bytes(15 << 20))])
+    assert [first.peers.send(second.endpoint, large) for _ in range(5)] == [True] * 4 + [False]
+    assert first.peers.send(second.endpoint, GroupMessages(bytes(5 << 20)))
+    group.run()
+    kinds = [type(message) for _, message in second.received]
+    assert kinds == [ClaimsRequest, GroupMessages, *[Publications] * 4]
+
+
+def test_the_backlog_of_a_peer_counts_only_while_it_reads() -> None:
+    group, first, second = joined()
+    first.peers.send(second.endpoint, Publications([]))
+    group.run()
+    first.peers.send(second.endpoint, GroupMessages(bytes(12 << 20)))
+    for _ in range(80):
+        first.peers.send(second.endpoint, Publications([(False, b"news", bytes(100_000))]))
+    while first.tick():
+        pass
+    assert 4 << 20 < first.peers.publication_backlog_bytes() < 8 << 20
+    group.now_s += group.options.stall_s
+    assert first.peers.publication_backlog_bytes() == 0
+    second.tick()
+    first.tick()
+    assert first.peers.publication_backlog_bytes() > 4 << 20
+    group.run()
+    assert first.peers.publication_backlog_bytes() == 0
+
+
+def test_the_link_for_published_messages_fails_alone_and_recovers_with_the_other() -> None:
+    group, first, second = joined()
+    first.peers.send(second.endpoint, Publications([]))
+    group.run()
+    second.peers.drop(second.links[1], "test")
+    group.run()
+    assert not first.down and first.links[0].is_up
+    assert not first.peers.send(second.endpoint, Publications([]))
+    second.peers.send(first.endpoint, ClaimsRequest(2))
+    group.run()
+    assert first.peers.send(second.endpoint, Publications([]))
 
 
 def test_a_message_above_the_frame_bound_is_dropped_here() -> None:

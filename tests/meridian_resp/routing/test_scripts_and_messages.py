@@ -161,6 +161,51 @@ async def test_publish_fails_while_too_many_messages_wait(autojump_clock: Clock)
             assert len(await subscriber.replies(count)) == count
 
 
+@pytest.mark.parametrize("number", [1, 4], ids=["replica", "other"])
+@pytest.mark.parametrize(
+    "commands", [["PUBLISH news 2"], ["SPUBLISH news 2"], ["MULTI", "PUBLISH news 2", "EXEC"]]
+)
+async def test_publishers_wait_for_a_slow_node(
+    servers: JoinedServers, autojump_clock: Clock, number: int, commands: list[str]
+) -> None:
+    subscriber, publisher = servers.connect(2), servers.connect(number)
+    await subscriber.ask("SUBSCRIBE news", "SSUBSCRIBE news")
+    servers[number].cluster.backlog_bytes = 5 << 20
+    assert await publisher.ask("PUBLISH news 1") == 0
+    publisher.send(*commands, "PING")
+    await trio.sleep(2)
+    assert len(await publisher.take()) == len(commands) - 1
+    assert [text for _, _, text in await subscriber.take()] == ["1"]
+    assert await servers.ask(number, f"SET {B} 1", "MULTI", f"GET {B}", "EXEC") == ["1"]
+    script = request("EVAL", "return redis.call('publish', 'other', 1)", 0)
+    assert await servers.ask(number, script) == 0
+    servers[number].cluster.backlog_bytes = 0
+    await trio.sleep(1)
+    assert await publisher.take() in ([0, "PONG"], [[0], "PONG"])
+    assert [text for _, _, text in await subscriber.take()] == ["2"]
+
+
+async def test_many_publishers_in_one_tick_take_turns(autojump_clock: Clock) -> None:
+    async with joined(peer_queue_max_bytes=16 << 20) as servers:
+        publishers = [servers.connect(1) for _ in range(300)]
+        servers[1].cluster.backlog_bytes = 5 << 20
+        await servers.ask(1, "PUBLISH news first")
+        for publisher in publishers:
+            publisher.send(request("PUBLISH", "news", "x" * 50_000))
+        await trio.sleep(1)
+        servers[1].cluster.backlog_bytes = 0
+        assert [await publisher.replies(1) for publisher in publishers] == [[0]] * 300
+
+
+async def test_missed_messages_are_logged_once_per_minute(
+    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    servers.kill(4)
+    for _ in range(3):
+        assert await servers.ask(1, "PUBLISH news text") == 0
+    assert caplog.text.count(f"subscribers on node {node_id(4)} miss published messages") == 1
+
+
 async def test_messages_that_wait_for_a_commit_count_too(autojump_clock: Clock) -> None:
     script = (
         "redis.call('incr', KEYS[1]) for i = 1, 9 do redis.call('publish', 1, ('x'):rep(1e6)) end"
