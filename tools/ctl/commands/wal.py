@@ -143,7 +143,7 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
         yield from events
     if not is_complete:
         raise Failure("the log is incomplete. Times after a gap need a copy from after that gap")
-    with explained("To restore the earlier writes, pass --before to wal restore"):
+    with explained("For the earlier writes, pass --before to wal restore, or omit that directory"):
         check_complete(states, end_offset)
 
 
