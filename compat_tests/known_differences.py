@@ -657,6 +657,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "DEBUG describes the client's node. The whole transaction runs on the leader.",
     ),
     KnownDifference(
+        "cluster-unblock",
+        "CLIENT UNBLOCK of a client that waits for a key on another node",
+        "returns 1 only if the client gets a null or an error",
+        "returns 1 when it sends the cancellation. The client gets an element if the leader has "
+        "popped one meanwhile",
+        "The element would otherwise be lost.",
+    ),
+    KnownDifference(
         "cluster-flush",
         "FLUSHALL, FLUSHDB on a node of a cluster",
         "delete the keys of the node",
