@@ -19,7 +19,9 @@ DATA_MESSAGES = get_args(DataMessage)
 
 
 class PeerLink(Protocol):
-    """A link to another node."""
+    """A link to another node. It is not read while `is_paused` is set."""
+
+    is_paused: bool
 
     @property
     def node(self) -> NodeId:

@@ -4,8 +4,8 @@ The delay doubles from `back_off_min_s` to `back_off_max_s`, less a random jitte
 by a link that lasts for the maximum delay. Otherwise a peer that accepts and then disconnects
 would be dialled ten times a second.
 
-Messages to an endpoint are dropped during its backoff, so that the sender can try another node. If
-any were dropped, the endpoint is dialled when the backoff ends.
+Messages to a destination are dropped during its backoff, so that the sender can try another node.
+If any were dropped, the destination is dialled when the backoff ends.
 """
 
 from __future__ import annotations

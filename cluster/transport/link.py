@@ -41,6 +41,7 @@ class Link:
         is_outgoing: this node opened the connection.
         dial: the endpoint that was dialled; None for an accepted connection.
         address: the peer's IP address, for the log.
+        is_paused: set by the handler while it works on earlier input. The link is then not read.
     """
 
     __slots__ = (
@@ -55,6 +56,7 @@ class Link:
         "heard_at",
         "is_dirty",
         "is_outgoing",
+        "is_paused",
         "is_used",
         "is_writing",
         "node",
@@ -99,6 +101,7 @@ class Link:
         #: A message was sent or received since the last timer check.
         self.is_used = False
         self.is_writing = False
+        self.is_paused = False
 
     @property
     def is_up(self) -> bool:
@@ -109,6 +112,11 @@ class Link:
     def is_closing(self) -> bool:
         """Whether the connection is closed, or will be at the end of the tick."""
         return self.state is LinkState.CLOSING
+
+    @property
+    def is_for_publications(self) -> bool:
+        """Whether this node has opened the link for published messages."""
+        return self.dial is not None and self.dial.destination.is_for_publications
 
     @property
     def queued_bytes(self) -> int:

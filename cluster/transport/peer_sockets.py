@@ -14,7 +14,7 @@ Invariants:
 * Only `flush` closes connections. Otherwise a descriptor could be reused within a tick and receive
   the readiness of the old connection.
 * Callbacks may send and end links, so a link's state is checked again after each.
-* An unauthenticated connection can buffer 4 KB and lasts at most 5 s.
+* An unauthenticated inbound connection can buffer 4 KB and lasts at most 5 s.
 * No outgoing link has a version below `protocol`. An accepted link may, so that its peer can learn
   the version in use. The handler must not act on other messages from such a link.
 * `deadline()` may be too early, but never too late.
@@ -23,6 +23,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from random import Random
@@ -148,6 +149,7 @@ class PeerSockets:
         self._timers = LinkTimers(options)
         self._refusals = Refusals(options.log_interval_s)
         self._traffic = Traffic()
+        self._warned_at = -math.inf
         if listener is not None:
             self.listen(listener)
 
@@ -175,19 +177,27 @@ class PeerSockets:
         lost if the connection fails.
         """
         destination = Destination(endpoint, isinstance(message, Publications))
-        link = self._outgoing.get(destination)
+        link = self._outgoing.get(destination) or self._dial(destination)
         if link is None:
-            link = self._dial(destination)
-            if link is None:
-                self._traffic.dropped += 1
-                return False
-        return link.send(message)
+            self._traffic.dropped += 1
+        elif link.send(message):
+            return True
+        if destination.is_for_publications:
+            reason = "it is unreachable" if link is None else "peer-queue-max is reached"
+            self._warn_of_loss(endpoint, reason)
+        return False
+
+    def _warn_of_loss(self, endpoint: Endpoint, reason: str) -> None:
+        if (now := self._monotonic()) >= self._warned_at + self._options.log_interval_s:
+            self._warned_at = now
+            logger.warning("Published messages for the node at %s are lost: %s", endpoint, reason)
 
     def publication_backlog_bytes(self) -> int:
         """Returns the longest queue of published messages for a peer that is still reading."""
         since, longest = self._monotonic() - self._options.stall_s, 0
-        for destination, link in self._outgoing.items():
-            if destination.is_for_publications and link.is_up and link.sent_at > since:
+        for link in self._outgoing.values():
+            is_reading = link.is_up and max(link.sent_at, link.heard_at) > since
+            if is_reading and link.is_for_publications:
                 longest = max(longest, link.queued_bytes)
         return longest
 
@@ -270,8 +280,17 @@ class PeerSockets:
             return
         if events & WRITABLE:
             self._transmit(link, now)
-        if events & ~WRITABLE and link.connection is not None:
+        if link.is_paused:
+            self._show_progress(link, now)
+        elif events & ~WRITABLE and link.connection is not None:
             self._read(link, link.connection, now)
+
+    def _show_progress(self, link: Link, now: float) -> None:
+        """Sends keepalives, because the socket buffers hide slow reading from the peer."""
+        link.heard_at = now
+        if now >= link.sent_at + self._options.stall_s / 3 and not link.queued_bytes:
+            link.core.queue_keepalive()
+            self._mark_dirty(link)
 
     def _read(self, link: Link, connection: Connection, now: float) -> None:
         options = self._options
@@ -418,7 +437,10 @@ class PeerSockets:
         if self._can_learn_from(link):
             link.core.announce(self._endpoint_on(link))
         link.state = LinkState.GREETING
-        link.expires_at = now + self._options.handshake_timeout_s
+        options = self._options
+        # A peer in a long script cannot answer, and published messages are not sent again.
+        timeout_s = options.silence_s if link.is_for_publications else options.handshake_timeout_s
+        link.expires_at = now + timeout_s
         self._wake_at(link.expires_at)
 
     def _can_learn_from(self, link: Link) -> bool:
@@ -469,7 +491,7 @@ class PeerSockets:
             if not (self._first_host or own.is_loopback):
                 self._first_host = own.host
         self._wake_at(now + self._options.keepalive_s)
-        # If two outgoing links ended each other's backoff, a peer that drops them would get none.
+        # Only inbound links end the main backoff, or two failing links would redial each other.
         for is_for_publications in (True,) if link.is_outgoing else (False, True):
             dial = self._dials.get(Destination(peer.endpoint, is_for_publications))
             if dial is not None and dial is not link.dial:
@@ -515,7 +537,9 @@ class PeerSockets:
                 self._wake_at(dial.next_check())
         level = logging.INFO if was_up else logging.DEBUG
         logger.log(level, "Link to %s (%s) ended: %s", link.endpoint, link.address, reason)
-        if self._is_closed or (dial is not None and dial.destination.is_for_publications):
+        if link.is_for_publications and link.queued_bytes:
+            self._warn_of_loss(link.endpoint, reason)
+        if self._is_closed or link.is_for_publications:
             return
         if was_up:
             self._handler.on_link_down(link, reason)

@@ -495,7 +495,8 @@ class Parameters(StorageParameters):
     peer_queue_max_bytes: int = memory(
         "peer-queue-max", 64 * _MEGABYTE, 16 * _MEGABYTE, Section.CLUSTER,
         "Data that may wait to be sent to another node. Beyond it, that node is disconnected"
-        " and catches up later. Published messages that wait may take half of it.",
+        " and catches up later. Published messages have their own queue of this size."
+        " Those that wait for a script or a commit may take half of it.",
         change=Change.NEVER,
     )
     phi_threshold: float = row(

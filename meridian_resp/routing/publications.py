@@ -4,13 +4,12 @@ A notification, or a message of a transaction or script, may reveal changes. It 
 changes of its tick are committed, and is dropped if they may be lost. A script's message also
 waits for the changes of earlier ticks that the script may have read.
 
-If a node reads more slowly than this one publishes, PUBLISH waits. Scripts and notifications
-cannot wait, so that node misses their messages once its queue is full.
+If a node reads more slowly than this one publishes, PUBLISH waits. Scripts, notifications and
+forwarded transactions cannot wait, so that node misses messages once its queue is full.
 """
 
 from __future__ import annotations
 
-import logging
 import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -20,18 +19,22 @@ from cluster.transport.messages import Publications
 from meridian_resp.session.pubsub import CONGESTED_BYTES
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from cluster.data_plane import PeerLink
     from cluster.replication.quorum_waits import Failed
     from cluster.replication.sender import Write
     from meridian_resp.routing.replicas import Replicas
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.pubsub import Publication, PubSub
 
-logger = logging.getLogger(__name__)
-
 #: Size of the published messages in one message between nodes.
 PUBLICATION_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 _OVERHEAD_BYTES: Final = 16
-_WARNING_INTERVAL_S: Final = 60.0
+#: Time per tick for delivering the messages of other nodes.
+_DELIVERY_S: Final = 0.005
+#: Waiting publishers get a turn after this time if other messages keep a link congested.
+_BYPASSED_S: Final = 1.0
 
 
 class _Batch:
@@ -59,10 +62,13 @@ class Publishing:
         self._replicas = replicas
         self._pubsub = pubsub
         self.batches: deque[_Batch] = deque()
-        self._warned_at = -math.inf
+        self._was_congested = False
+        self._turn_at = math.inf
 
-    def take_tick(self, writes: list[Write]) -> None:
+    def take_tick(self, writes: list[Write], now: float) -> None:
         """Queues the messages of this tick. Must be called before its writes are appended."""
+        if self._was_congested:
+            self._turn_at = min(self._turn_at, now + _BYPASSED_S)
         batch = _Batch(self._pubsub.outgoing, self._pubsub.outgoing_bytes)
         self._pubsub.outgoing, self._pubsub.outgoing_bytes = [], 0
         self.batches.append(batch)
@@ -75,7 +81,7 @@ class Publishing:
         else:
             batch.release()
 
-    def send_released(self, now: float) -> None:
+    def send_released(self) -> None:
         """Delivers messages here and sends them to all members. Unreachable ones miss them."""
         part: list[tuple[bool, bytes, bytes]] = []
         size = 0
@@ -84,32 +90,58 @@ class Publishing:
             self._pubsub.queued_bytes -= batch.size
             for one in batch.messages:
                 message = one.is_for_shard, one.channel, one.text
-                self._pubsub.receive([message])
+                self._pubsub.receive(*message)
                 if not one.is_local:
                     length = len(one.channel) + len(one.text) + _OVERHEAD_BYTES
                     if size + length > PUBLICATION_BYTES_MAX:
-                        self._send(part, now)
+                        self._send(part)
                         part, size = [], 0
                     part.append(message)
                     size += length
-        self._send(part, now)
+        self._send(part)
 
-    def update_congestion(self) -> bool:
+    def update_congestion(self, now: float) -> bool:
         """Returns whether waiting publishers may continue now. Call it at the end of a tick."""
-        was_congested = self._pubsub.is_congested
-        self._pubsub.is_congested = self._port.publication_backlog_bytes() > CONGESTED_BYTES
-        return was_congested and not self._pubsub.is_congested
+        pubsub, may_have_waited = self._pubsub, self._pubsub.is_congested
+        is_behind = self._port.publication_backlog_bytes() > CONGESTED_BYTES
+        pubsub.is_congested = self._was_congested = is_behind and now < self._turn_at
+        if pubsub.is_congested:
+            return False
+        self._turn_at = math.inf
+        return may_have_waited
 
-    def _send(self, part: list[tuple[bool, bytes, bytes]], now: float) -> None:
-        if not part or self._replicas.map is None:
-            return
-        for node, member in self._replicas.map.members.items():
-            if node == self._port.own_id or self._port.send(member.endpoint, Publications(part)):
-                continue
-            if now >= self._warned_at + _WARNING_INTERVAL_S:
-                self._warned_at = now
-                logger.warning(
-                    "The subscribers on node %s miss published messages, because that node is "
-                    "unreachable or its queue has reached peer-queue-max",
-                    node,
-                )
+    def _send(self, part: list[tuple[bool, bytes, bytes]]) -> None:
+        if part and self._replicas.map is not None:
+            for node, member in self._replicas.map.members.items():
+                if node != self._port.own_id:
+                    self._port.send(member.endpoint, Publications(part))
+
+
+class Receiving:
+    """Delivers the messages of other nodes, for a limited time per tick.
+
+    One read can have thousands of messages, each for many patterns and subscribers. A link is
+    paused until its messages are delivered, which limits `messages` and slows down the sender.
+    """
+
+    def __init__(self, pubsub: PubSub, monotonic: Callable[[], float]) -> None:
+        self._pubsub = pubsub
+        self._monotonic = monotonic
+        self.messages: deque[tuple[bool, bytes, bytes]] = deque()
+        self._paused: set[PeerLink] = set()
+
+    def take(self, link: PeerLink, publications: Publications) -> None:
+        if publications.messages:
+            self.messages.extend(publications.messages)
+            link.is_paused = True
+            self._paused.add(link)
+
+    def deliver(self) -> None:
+        """The caller must request another tick if `messages` is not empty afterwards."""
+        until = self._monotonic() + _DELIVERY_S
+        while self.messages:
+            self._pubsub.receive(*self.messages.popleft())
+            if self.messages and self._monotonic() > until:
+                return
+        while self._paused:
+            self._paused.pop().is_paused = False

@@ -88,7 +88,7 @@ CLUSTER_ROWS: Final[tuple[MetricRow[ClusterReport], ...]] = (
     _Row(
         "meridian_peer_queue_bytes",
         _GAUGE,
-        "Bytes waiting to be sent to other nodes (limited per node by peer-queue-max).",
+        "Bytes waiting to be sent to other nodes (limited per link by peer-queue-max).",
         lambda report: report.statistics.peers.queued_bytes,
     ),
     _Row(

@@ -25,7 +25,7 @@ from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.connections import Connections
 from meridian_resp.routing.forwarding import Forwarding
 from meridian_resp.routing.gathering import Gathering
-from meridian_resp.routing.publications import Publishing
+from meridian_resp.routing.publications import Publishing, Receiving
 from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
@@ -153,6 +153,7 @@ class ClusterServing:
         self.late_replies = late_replies
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
         self._publishing = Publishing(parts.port, self.replicas, pubsub)
+        self._receiving = Receiving(pubsub, monotonic)
         self._output = output
         self._pubsub = pubsub
         self._settings = settings
@@ -199,6 +200,8 @@ class ClusterServing:
                 self._peers.on_ready(*event)
             else:
                 others.append(event)
+        if self._receiving.messages:
+            self._receiving.deliver()
         own = self.connections.own
         if own.requests or own.replies:
             self._take(own, own.take_message([]))
@@ -253,7 +256,7 @@ class ClusterServing:
         self.late_replies.choose_client()
         writes = replicas.take_writes()
         if self._pubsub.outgoing:
-            self._publishing.take_tick(writes)
+            self._publishing.take_tick(writes, now)
         if self._tracking.changes:
             self._feed.take_tick(writes)
         is_always = self._settings.appendfsync is AppendFsync.ALWAYS
@@ -262,8 +265,8 @@ class ClusterServing:
             replicas.core.set_fsync_always(is_always)
         messages = replicas.commit(writes, now)
         if self._publishing.batches or self._pubsub.is_congested:
-            self._publishing.send_released(now)
-            if self._publishing.update_congestion():
+            self._publishing.send_released()
+            if self._publishing.update_congestion(now):
                 self.forwarding.report_room()
         if self._tracking.is_active:
             self._feed.subscribe()
@@ -277,7 +280,7 @@ class ClusterServing:
             self.forwarding.report_room()
             execution.retry_held()
         own = self.connections.own
-        if own.requests or own.replies or execution.has_work:
+        if own.requests or own.replies or execution.has_work or self._receiving.messages:
             self._output.request_tick()
         deadline = replicas.core.deadline
         self._due_at = max(deadline, now)
@@ -409,7 +412,7 @@ class ClusterServing:
         elif isinstance(message, GroupConnection):
             self.connections.on_handshake(link, message, self._monotonic())
         elif self._port.is_member(link.node, link.start):
-            self._pubsub.receive(message.messages)
+            self._receiving.take(link, message)
 
     def on_link_down(self, link: PeerLink) -> None:
         """See `DataHandler.on_link_down`."""

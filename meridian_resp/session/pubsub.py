@@ -28,7 +28,7 @@ _OVERHEAD_BYTES: Final = 64
 #: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
 #: so the check at the end of the tick is not enough.
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
-#: On a cluster node, publishers wait while a tick or a link has more bytes of messages.
+#: Publishers on a cluster node wait if the messages of a tick, or on a link, exceed this size.
 CONGESTED_BYTES: Final = 4 << 20
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
@@ -200,10 +200,9 @@ class PubSub:
             )
         return True
 
-    def receive(self, messages: list[tuple[bool, bytes, bytes]]) -> None:
-        """Delivers (is_shard, channel, text) messages from any node to the local subscribers."""
-        for is_for_shard, channel, text in messages:
-            (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
+    def receive(self, is_for_shard: bool, channel: bytes, text: bytes) -> None:
+        """Delivers a message from any node to the local subscribers."""
+        (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
 
     def deliver(self, channel: bytes, text: bytes) -> int:
         """Sends a message to the local subscribers; returns their number."""

@@ -134,6 +134,7 @@ class Link:
         self.queue: deque[bytes] = deque()
         self.queued_bytes = 0
         self.is_up = True
+        self.is_paused = False
         self.receiving_at: float | None = None
 
     def send(self, message: PeerMessage) -> bool:

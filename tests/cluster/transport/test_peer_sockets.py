@@ -161,6 +161,50 @@ def test_the_link_for_published_messages_fails_alone_and_recovers_with_the_other
     assert first.peers.send(second.endpoint, Publications([]))
 
 
+def test_a_paused_link_is_not_read_but_its_sender_keeps_waiting() -> None:
+    group, first, second = joined()
+    first.peers.send(second.endpoint, Publications([]))
+    group.run()
+    second.links[1].is_paused = True
+    for _ in range(80):
+        first.peers.send(second.endpoint, Publications([(False, b"news", bytes(100_000))]))
+    for _ in range(60):
+        group.now_s += 0.5
+        for node in (first, second):
+            node.peers.on_deadline(node.io.monotonic())
+            node.tick()
+        assert first.peers.publication_backlog_bytes() > 0
+    assert len(second.received) == 2
+    second.links[1].is_paused = False
+    group.run()
+    assert len(second.received) == 82
+
+
+@pytest.mark.parametrize(("busy_s", "is_lost"), [(15, False), (25, True)])
+def test_the_first_published_message_waits_for_a_busy_peer(
+    caplog: pytest.LogCaptureFixture, busy_s: int, is_lost: bool
+) -> None:
+    group, first, second = joined()
+    first.peers.send(second.endpoint, Publications([]))
+    for _ in range(2 * busy_s):
+        group.now_s += 0.5
+        first.peers.on_deadline(first.io.monotonic())
+        first.tick()
+    group.run()
+    assert ((first.identity.node, Publications([])) not in second.received) == is_lost
+    assert ("Published messages for the node at 10.0.0.2" in caplog.text) == is_lost
+
+
+def test_lost_messages_are_logged_once_per_minute(caplog: pytest.LogCaptureFixture) -> None:
+    group, first, second = joined()
+    for _ in range(7):
+        first.peers.send(second.endpoint, Publications([(False, b"news", bytes(15 << 20))]))
+    assert caplog.text.count("are lost: peer-queue-max is reached") == 1
+    group.now_s += 60
+    first.peers.close()
+    assert caplog.text.count("are lost: this node is stopping") == 1
+
+
 def test_a_message_above_the_frame_bound_is_dropped_here() -> None:
     group, first, second = joined()
     assert not first.peers.send(second.endpoint, GroupMessages(bytes(16 << 20)))

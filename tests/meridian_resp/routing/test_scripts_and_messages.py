@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from meridian_resp.routing import publications
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
@@ -177,8 +178,6 @@ async def test_publishers_wait_for_a_slow_node(
     assert len(await publisher.take()) == len(commands) - 1
     assert [text for _, _, text in await subscriber.take()] == ["1"]
     assert await servers.ask(number, f"SET {B} 1", "MULTI", f"GET {B}", "EXEC") == ["1"]
-    script = request("EVAL", "return redis.call('publish', 'other', 1)", 0)
-    assert await servers.ask(number, script) == 0
     servers[number].cluster.backlog_bytes = 0
     await trio.sleep(1)
     assert await publisher.take() in ([0, "PONG"], [[0], "PONG"])
@@ -197,13 +196,32 @@ async def test_many_publishers_in_one_tick_take_turns(autojump_clock: Clock) -> 
         assert [await publisher.replies(1) for publisher in publishers] == [[0]] * 300
 
 
-async def test_missed_messages_are_logged_once_per_minute(
-    servers: JoinedServers, autojump_clock: Clock, caplog: pytest.LogCaptureFixture
+async def test_scripts_that_keep_a_link_congested_do_not_starve_publishers(
+    servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    servers.kill(4)
-    for _ in range(3):
-        assert await servers.ask(1, "PUBLISH news text") == 0
-    assert caplog.text.count(f"subscribers on node {node_id(4)} miss published messages") == 1
+    publisher, script = servers.connect(1), "return redis.call('publish', 'other', 1)"
+    servers[1].cluster.backlog_bytes = 5 << 20
+    await publisher.ask("PUBLISH news first")
+    for _ in range(2):
+        publisher.send("PUBLISH news later")
+        await trio.sleep(3)
+        assert await publisher.take() == []
+        await servers.ask(1, request("EVAL", script, 0))
+        await trio.sleep(2)
+        assert await publisher.take() == [0]
+
+
+async def test_messages_of_another_node_are_delivered_over_several_ticks(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(publications, "_DELIVERY_S", -1)
+    subscriber, context = servers.connect(2), servers[2].node.context
+    await subscriber.ask("SUBSCRIBE news")
+    ticks = context.ticks
+    await servers.ask(1, *[f"PUBLISH news {number}" for number in range(100)])
+    assert [int(text) for _, _, text in await subscriber.take()] == list(range(100))
+    assert context.ticks >= ticks + 100
+    assert not servers.links[1, 2].other.is_paused
 
 
 async def test_messages_that_wait_for_a_commit_count_too(autojump_clock: Clock) -> None:
