@@ -68,6 +68,13 @@ class LinkCore:
         self.queued += 1
         return True
 
+    def take_over(self, failed: LinkCore) -> None:
+        """Moves the queue of a link that never came up to this new one."""
+        assert not (failed.is_up or self._frames), "a frame would be out of order"
+        self._frames, failed._frames = failed._frames, self._frames
+        self.queued_bytes, self.queued = failed.queued_bytes, failed.queued
+        failed.queued_bytes = failed.queued = 0
+
     def queue_keepalive(self) -> None:
         """Queues an empty frame, so that the peer does not consider an idle link broken."""
         if self.is_up and not self.failure:

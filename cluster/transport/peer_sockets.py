@@ -23,7 +23,6 @@ Invariants:
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from random import Random
@@ -149,7 +148,8 @@ class PeerSockets:
         self._timers = LinkTimers(options)
         self._refusals = Refusals(options.log_interval_s)
         self._traffic = Traffic()
-        self._warned_at = -math.inf
+        #: When the loss of published messages was logged, within the last `log_interval_s`.
+        self._warned: dict[Endpoint, float] = {}
         if listener is not None:
             self.listen(listener)
 
@@ -188,8 +188,11 @@ class PeerSockets:
         return False
 
     def _warn_of_loss(self, endpoint: Endpoint, reason: str) -> None:
-        if (now := self._monotonic()) >= self._warned_at + self._options.log_interval_s:
-            self._warned_at = now
+        now = self._monotonic()
+        since = now - self._options.log_interval_s
+        self._warned = {one: at for one, at in self._warned.items() if at > since}
+        if endpoint not in self._warned:
+            self._warned[endpoint] = now
             logger.warning("Published messages for the node at %s are lost: %s", endpoint, reason)
 
     def publication_backlog_bytes(self) -> int:
@@ -231,12 +234,14 @@ class PeerSockets:
             self._close_now()
 
     def fill_buffers(self) -> None:
-        """Sends all that the sockets accept. For ticks that take long.
+        """Sends all that the sockets accept, and the keepalives that are due. For long ticks.
 
         Makes no callbacks and ends no link. A failed send is repeated by the reactor.
         """
         now, size = self._monotonic(), self._options.send_bytes
         for link in self._by_number.values():
+            if now >= link.sent_at + self._options.keepalive_s and not link.queued_bytes:
+                link.core.queue_keepalive()
             with suppress(OSError):
                 while link.is_up and (sent := link.transmit(self._poller, size)):
                     self._traffic.bytes_out += sent
@@ -519,11 +524,11 @@ class PeerSockets:
         if link.is_closing:
             return
         was_up = link.state is LinkState.UP
+        was_greeting = link.state is LinkState.GREETING and not link.core.is_up
         link.state = LinkState.CLOSING
         link.reason = reason
         self._closing.append(link)
         self._pending.pop(link, None)
-        self._traffic.dropped += link.core.queued
         if was_up:
             self._traffic.lost += 1
         dial = link.dial
@@ -535,9 +540,12 @@ class PeerSockets:
                 dial.fail(now, up_s=now - link.up_at if was_up else 0.0)
                 self._traffic.dial_failures += not was_up
                 self._wake_at(dial.next_check())
+                if was_greeting and link.is_for_publications and dial.failures == 1:
+                    self._redial(link, dial, now)
+        self._traffic.dropped += link.core.queued
         level = logging.INFO if was_up else logging.DEBUG
         logger.log(level, "Link to %s (%s) ended: %s", link.endpoint, link.address, reason)
-        if link.is_for_publications and link.queued_bytes:
+        if link.is_for_publications and (link.core.queued or (was_up and link.unsent)):
             self._warn_of_loss(link.endpoint, reason)
         if self._is_closed or link.is_for_publications:
             return
@@ -545,6 +553,12 @@ class PeerSockets:
             self._handler.on_link_down(link, reason)
         elif dial is not None:
             self._handler.on_dial_failed(dial.endpoint, reason)
+
+    def _redial(self, failed: Link, dial: Dial, now: float) -> None:
+        """Saves the queue of a failed handshake. A long script on this node makes it time out."""
+        dial.end_backoff(now)
+        if (link := self._dial(dial.destination)) is not None:
+            link.core.take_over(failed.core)
 
     def _close_now(self) -> None:
         closing, self._closing = self._closing, []

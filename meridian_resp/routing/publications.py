@@ -31,8 +31,10 @@ if TYPE_CHECKING:
 #: Size of the published messages in one message between nodes.
 PUBLICATION_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 _OVERHEAD_BYTES: Final = 16
-#: Time per tick for delivering the messages of other nodes.
-_DELIVERY_S: Final = 0.005
+#: Time per tick for delivering the messages of other nodes. Between these limits, it equals the
+#: time for which other work has delayed them.
+_DELIVERY_MIN_S: Final = 0.005
+_DELIVERY_MAX_S: Final = 0.1
 #: Waiting publishers get a turn after this time if other messages keep a link congested.
 _BYPASSED_S: Final = 1.0
 
@@ -120,28 +122,37 @@ class Publishing:
 class Receiving:
     """Delivers the messages of other nodes, for a limited time per tick.
 
-    One read can have thousands of messages, each for many patterns and subscribers. A link is
-    paused until its messages are delivered, which limits `messages` and slows down the sender.
+    One read can have thousands of messages, each for many patterns and subscribers. If too many
+    wait, their links are paused until all are delivered. That slows down the senders. Links are
+    not paused sooner, because messages in socket buffers are lost if their sender stops.
     """
 
     def __init__(self, pubsub: PubSub, monotonic: Callable[[], float]) -> None:
         self._pubsub = pubsub
         self._monotonic = monotonic
         self.messages: deque[tuple[bool, bytes, bytes]] = deque()
+        #: Size of the messages taken since `messages` was last empty.
+        self._taken_bytes = 0
         self._paused: set[PeerLink] = set()
+        self._interrupted_at = math.inf
 
     def take(self, link: PeerLink, publications: Publications) -> None:
-        if publications.messages:
-            self.messages.extend(publications.messages)
+        self.messages.extend(publications.messages)
+        for _, channel, text in publications.messages:
+            self._taken_bytes += len(channel) + len(text) + _OVERHEAD_BYTES
+        if self._taken_bytes > CONGESTED_BYTES:
             link.is_paused = True
             self._paused.add(link)
 
     def deliver(self) -> None:
         """The caller must request another tick if `messages` is not empty afterwards."""
-        until = self._monotonic() + _DELIVERY_S
+        now = self._monotonic()
+        until = now + min(max(now - self._interrupted_at, _DELIVERY_MIN_S), _DELIVERY_MAX_S)
         while self.messages:
             self._pubsub.receive(*self.messages.popleft())
-            if self.messages and self._monotonic() > until:
+            if self.messages and (now := self._monotonic()) > until:
+                self._interrupted_at = now
                 return
+        self._taken_bytes, self._interrupted_at = 0, math.inf
         while self._paused:
             self._paused.pop().is_paused = False

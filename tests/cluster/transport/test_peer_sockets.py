@@ -180,7 +180,7 @@ def test_a_paused_link_is_not_read_but_its_sender_keeps_waiting() -> None:
     assert len(second.received) == 82
 
 
-@pytest.mark.parametrize(("busy_s", "is_lost"), [(15, False), (25, True)])
+@pytest.mark.parametrize(("busy_s", "is_lost"), [(35, False), (45, True)])
 def test_the_first_published_message_waits_for_a_busy_peer(
     caplog: pytest.LogCaptureFixture, busy_s: int, is_lost: bool
 ) -> None:
@@ -195,11 +195,37 @@ def test_the_first_published_message_waits_for_a_busy_peer(
     assert ("Published messages for the node at 10.0.0.2" in caplog.text) == is_lost
 
 
+def test_the_first_published_message_survives_a_long_tick_of_its_sender() -> None:
+    group, first, second = joined()
+    sent = [Publications([(False, b"news", text)]) for text in (b"before", b"after")]
+    first.peers.send(second.endpoint, sent[0])
+    for _ in range(14):
+        group.now_s += 0.5
+        second.peers.on_deadline(second.io.monotonic())
+        second.tick()
+    first.peers.send(second.endpoint, sent[1])
+    group.run()
+    assert [message for _, message in second.received[1:]] == sent
+    assert first.peers.statistics().dropped == 0
+
+
+def test_links_survive_a_long_tick() -> None:
+    group, first, second = joined()
+    for _ in range(60):
+        group.now_s += 0.5
+        first.peers.fill_buffers()
+        second.peers.on_deadline(second.io.monotonic())
+        second.tick()
+    assert not second.down
+
+
 def test_lost_messages_are_logged_once_per_minute(caplog: pytest.LogCaptureFixture) -> None:
     group, first, second = joined()
     for _ in range(7):
         first.peers.send(second.endpoint, Publications([(False, b"news", bytes(15 << 20))]))
     assert caplog.text.count("are lost: peer-queue-max is reached") == 1
+    first.peers.send(group.add().endpoint, Publications([(False, b"news", bytes(16 << 20))]))
+    assert caplog.text.count("are lost") == 2
     group.now_s += 60
     first.peers.close()
     assert caplog.text.count("are lost: this node is stopping") == 1

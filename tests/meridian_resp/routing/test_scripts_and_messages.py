@@ -10,7 +10,9 @@ import pytest
 import trio
 from trio.abc import Clock
 
+from cluster.transport.messages import Publications
 from meridian_resp.routing import publications
+from meridian_resp.session.pubsub import PubSub
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
@@ -214,14 +216,41 @@ async def test_scripts_that_keep_a_link_congested_do_not_starve_publishers(
 async def test_messages_of_another_node_are_delivered_over_several_ticks(
     servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(publications, "_DELIVERY_S", -1)
+    monkeypatch.setattr(publications, "_DELIVERY_MAX_S", -1)
     subscriber, context = servers.connect(2), servers[2].node.context
     await subscriber.ask("SUBSCRIBE news")
     ticks = context.ticks
     await servers.ask(1, *[f"PUBLISH news {number}" for number in range(100)])
     assert [int(text) for _, _, text in await subscriber.take()] == list(range(100))
     assert context.ticks >= ticks + 100
-    assert not servers.links[1, 2].other.is_paused
+
+
+@pytest.mark.parametrize("count", [30, 50])
+async def test_a_link_is_paused_while_megabytes_of_its_messages_wait(
+    servers: JoinedServers, autojump_clock: Clock, count: int
+) -> None:
+    subscriber, link = servers.connect(2), servers.links[1, 2].other
+    await subscriber.ask("SUBSCRIBE news")
+    servers[2].serving.on_message(link, Publications([(False, b"news", b"x" * 100_000)] * count))
+    assert link.is_paused == (count == 50)
+    await subscriber.replies(count)
+    assert not link.is_paused
+
+
+@pytest.mark.parametrize(("other_s", "delivered"), [(0, 6), (0.05, 51), (5, 101)])
+def test_delivery_gets_more_time_between_long_ticks(other_s: float, delivered: int) -> None:
+    """Each message takes just under a millisecond."""
+    sent = Publications([(False, b"news", b"")] * 1000)
+    paused_s = 0.0
+    receiving = publications.Receiving(
+        PubSub(lambda session: None, lambda: None),
+        lambda: paused_s - len(receiving.messages) * 0.000999,
+    )
+    receiving.messages.extend(sent.messages)
+    receiving.deliver()
+    paused_s, left = other_s, len(receiving.messages)
+    receiving.deliver()
+    assert left - len(receiving.messages) == delivered
 
 
 async def test_messages_that_wait_for_a_commit_count_too(autojump_clock: Clock) -> None:
