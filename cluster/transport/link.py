@@ -54,9 +54,11 @@ class Link:
         "endpoint",
         "expires_at",
         "heard_at",
+        "heard_before_at",
         "is_dirty",
         "is_outgoing",
         "is_paused",
+        "is_second_attempt",
         "is_used",
         "is_writing",
         "node",
@@ -94,6 +96,10 @@ class Link:
         self.expires_at = 0.0
         self.created_ms = 0
         self.up_at = self.heard_at = self.sent_at = self.used_at = 0.0
+        #: The previous value of `heard_at`.
+        self.heard_before_at = 0.0
+        #: It has taken over the queue of a failed handshake.
+        self.is_second_attempt = False
         self.read_bytes = 0
         #: The part of the last send that did not fit into the socket buffer.
         self.unsent: memoryview | None = None

@@ -24,7 +24,7 @@ class TransportOptions:
         jitter: the largest fraction by which that delay is randomly shortened.
         keepalive_s: time without output after which a keepalive is sent.
         silence_s: time without input after which a link is considered broken.
-        stall_s: publishers do not wait for a peer that has neither read nor sent for this long.
+        stall_s: publishers do not wait for a peer that has shown no progress for this long.
         idle_s: time without messages after which an outgoing link is closed.
         pause_s: a timer that is this late means that this process was paused.
         forget_s: how long the backoff state of an unused endpoint is kept.

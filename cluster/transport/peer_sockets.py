@@ -199,7 +199,8 @@ class PeerSockets:
         """Returns the longest queue of published messages for a peer that is still reading."""
         since, longest = self._monotonic() - self._options.stall_s, 0
         for link in self._outgoing.values():
-            is_reading = link.is_up and max(link.sent_at, link.heard_at) > since
+            # A single keepalive shows no progress, as a peer in a long script sends them too.
+            is_reading = link.is_up and max(link.sent_at, link.heard_before_at) > since
             if is_reading and link.is_for_publications:
                 longest = max(longest, link.queued_bytes)
         return longest
@@ -311,7 +312,7 @@ class PeerSockets:
             self._end(link, "closed by the peer", now)
             return
         self._traffic.bytes_in += len(data)
-        link.heard_at = now
+        link.heard_before_at, link.heard_at = link.heard_at, now
         # A small buffer is cheaper to allocate. Only a link that fills it gets the large one.
         link.read_bytes = options.read_bytes_max if len(data) == size else options.read_bytes
         core = link.core
@@ -540,7 +541,7 @@ class PeerSockets:
                 dial.fail(now, up_s=now - link.up_at if was_up else 0.0)
                 self._traffic.dial_failures += not was_up
                 self._wake_at(dial.next_check())
-                if was_greeting and link.is_for_publications and dial.failures == 1:
+                if was_greeting and link.is_for_publications and not link.is_second_attempt:
                     self._redial(link, dial, now)
         self._traffic.dropped += link.core.queued
         level = logging.INFO if was_up else logging.DEBUG
@@ -558,6 +559,7 @@ class PeerSockets:
         """Saves the queue of a failed handshake. A long script on this node makes it time out."""
         dial.end_backoff(now)
         if (link := self._dial(dial.destination)) is not None:
+            link.is_second_attempt = True
             link.core.take_over(failed.core)
 
     def _close_now(self) -> None:

@@ -195,8 +195,16 @@ def test_the_first_published_message_waits_for_a_busy_peer(
     assert ("Published messages for the node at 10.0.0.2" in caplog.text) == is_lost
 
 
-def test_the_first_published_message_survives_a_long_tick_of_its_sender() -> None:
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_the_first_published_message_survives_a_long_tick_of_its_sender(has_failed: bool) -> None:
     group, first, second = joined()
+    if has_failed:
+        first.peers.send(second.endpoint, Publications([]))
+        group.run()
+        second.peers.drop(second.links[1], "test")
+        group.run()
+        group.now_s += 1
+        second.received.pop()
     sent = [Publications([(False, b"news", text)]) for text in (b"before", b"after")]
     first.peers.send(second.endpoint, sent[0])
     for _ in range(14):
@@ -207,6 +215,23 @@ def test_the_first_published_message_survives_a_long_tick_of_its_sender() -> Non
     group.run()
     assert [message for _, message in second.received[1:]] == sent
     assert first.peers.statistics().dropped == 0
+
+
+def test_publishers_do_not_wait_for_a_peer_in_a_long_tick() -> None:
+    group, first, second = joined()
+    first.peers.send(second.endpoint, Publications([]))
+    group.run()
+    for _ in range(80):
+        first.peers.send(second.endpoint, Publications([(False, b"news", bytes(100_000))]))
+    for step in range(60):
+        group.now_s += 0.5
+        second.peers.fill_buffers()
+        first.peers.on_deadline(first.io.monotonic())
+        while first.tick():
+            pass
+        assert step < 7 or first.peers.publication_backlog_bytes() == 0
+    group.run()
+    assert len(second.received) == 82
 
 
 def test_links_survive_a_long_tick() -> None:
