@@ -33,18 +33,19 @@ class Dial:
         is_wanted: a message was sent to the endpoint since the last failure.
     """
 
-    __slots__ = (
-        "_options", "_rng", "destination", "endpoint", "failures", "is_wanted", "retry_at",
-    )  # fmt: skip
+    __slots__ = ("_options", "_rng", "destination", "failures", "is_wanted", "retry_at")
 
     def __init__(self, destination: Destination, options: TransportOptions, rng: Random) -> None:
         self._options = options
         self._rng = rng
         self.destination = destination
-        self.endpoint = destination.endpoint
         self.failures = 0
         self.retry_at = float("-inf")
         self.is_wanted = False
+
+    @property
+    def endpoint(self) -> Endpoint:
+        return self.destination.endpoint
 
     def may_try(self, now: float) -> bool:
         """Returns whether the backoff has ended."""

@@ -39,7 +39,7 @@ class Link:
         node, start: the peer's id and the nonce of its generation.
         endpoint: the peer's announced gossip endpoint.
         is_outgoing: this node opened the connection.
-        dial: the endpoint that was dialled; None for an accepted connection.
+        dial: the backoff state of the destination; None for an accepted connection.
         address: the peer's IP address, for the log.
         is_paused: set by the handler while it works on earlier input. The link is then not read.
     """
@@ -96,7 +96,7 @@ class Link:
         self.expires_at = 0.0
         self.created_ms = 0
         self.up_at = self.heard_at = self.sent_at = self.used_at = 0.0
-        #: The previous value of `heard_at`.
+        #: The value of `heard_at` before the last read.
         self.heard_before_at = 0.0
         #: It has taken over the queue of a failed handshake.
         self.is_second_attempt = False

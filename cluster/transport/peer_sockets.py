@@ -148,7 +148,7 @@ class PeerSockets:
         self._timers = LinkTimers(options)
         self._refusals = Refusals(options.log_interval_s)
         self._traffic = Traffic()
-        #: When the loss of published messages was logged, within the last `log_interval_s`.
+        #: When the loss of published messages was last logged.
         self._warned: dict[Endpoint, float] = {}
         if listener is not None:
             self.listen(listener)
@@ -190,8 +190,8 @@ class PeerSockets:
     def _warn_of_loss(self, endpoint: Endpoint, reason: str) -> None:
         now = self._monotonic()
         since = now - self._options.log_interval_s
-        self._warned = {one: at for one, at in self._warned.items() if at > since}
-        if endpoint not in self._warned:
+        if self._warned.get(endpoint, since) <= since:
+            self._warned = {one: at for one, at in self._warned.items() if at > since}
             self._warned[endpoint] = now
             logger.warning("Published messages for the node at %s are lost: %s", endpoint, reason)
 
@@ -199,7 +199,8 @@ class PeerSockets:
         """Returns the longest queue of published messages for a peer that is still reading."""
         since, longest = self._monotonic() - self._options.stall_s, 0
         for link in self._outgoing.values():
-            # A single keepalive shows no progress, as a peer in a long script sends them too.
+            # Use the read before the last one. A peer in a long script also sends keepalives, but
+            # more than `stall_s` apart.
             is_reading = link.is_up and max(link.sent_at, link.heard_before_at) > since
             if is_reading and link.is_for_publications:
                 longest = max(longest, link.queued_bytes)
@@ -287,11 +288,11 @@ class PeerSockets:
         if events & WRITABLE:
             self._transmit(link, now)
         if link.is_paused:
-            self._show_progress(link, now)
+            self._keep_paused_link_alive(link, now)
         elif events & ~WRITABLE and link.connection is not None:
             self._read(link, link.connection, now)
 
-    def _show_progress(self, link: Link, now: float) -> None:
+    def _keep_paused_link_alive(self, link: Link, now: float) -> None:
         """Sends keepalives, because the socket buffers hide slow reading from the peer."""
         link.heard_at = now
         if now >= link.sent_at + self._options.stall_s / 3 and not link.queued_bytes:
@@ -497,7 +498,8 @@ class PeerSockets:
             if not (self._first_host or own.is_loopback):
                 self._first_host = own.host
         self._wake_at(now + self._options.keepalive_s)
-        # Only inbound links end the main backoff, or two failing links would redial each other.
+        # An outgoing link ends only the backoff for publications. Otherwise two failing links
+        # would end each other's backoff forever.
         for is_for_publications in (True,) if link.is_outgoing else (False, True):
             dial = self._dials.get(Destination(peer.endpoint, is_for_publications))
             if dial is not None and dial is not link.dial:
@@ -556,7 +558,7 @@ class PeerSockets:
             self._handler.on_dial_failed(dial.endpoint, reason)
 
     def _redial(self, failed: Link, dial: Dial, now: float) -> None:
-        """Saves the queue of a failed handshake. A long script on this node makes it time out."""
+        """Dials again and keeps the queue. A long script here can make a handshake time out."""
         dial.end_backoff(now)
         if (link := self._dial(dial.destination)) is not None:
             link.is_second_attempt = True

@@ -302,7 +302,7 @@ class Forwarding:
             raise NotYet
 
     def wait_for_room(self, session: Session) -> NoReturn:
-        """Raises NotYet for a command that cannot be forwarded. It runs again at `report_room`."""
+        """Raises NotYet. The command runs again at `report_room`."""
         self._without_room[session] = None
         raise NotYet
 

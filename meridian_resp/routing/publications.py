@@ -1,11 +1,11 @@
-"""Sends this node's published messages to the subscribers on all nodes, in order.
+"""Sends this node's published messages to all nodes in order, and delivers those of other nodes.
 
 A notification, or a message of a transaction or script, may reveal changes. It waits until the
 changes of its tick are committed, and is dropped if they may be lost. A script's message also
 waits for the changes of earlier ticks that the script may have read.
 
 If a node reads more slowly than this one publishes, PUBLISH waits. Scripts, notifications and
-forwarded transactions cannot wait, so that node misses messages once its queue is full.
+transactions from other nodes cannot wait, so the slow node misses messages once its queue is full.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _OVERHEAD_BYTES: Final = 16
 _DELIVERY_MIN_S: Final = 0.005
 _DELIVERY_MAX_S: Final = 0.1
 #: Waiting publishers get a turn after this time if other messages keep a link congested.
-_BYPASSED_S: Final = 1.0
+_RESUME_AFTER_S: Final = 1.0
 
 
 class _Batch:
@@ -64,13 +64,14 @@ class Publishing:
         self._replicas = replicas
         self._pubsub = pubsub
         self.batches: deque[_Batch] = deque()
+        #: `PubSub.is_congested` at the end of the previous tick.
         self._was_congested = False
-        self._turn_at = math.inf
+        self._resume_at = math.inf
 
     def take_tick(self, writes: list[Write], now: float) -> None:
         """Queues the messages of this tick. Must be called before its writes are appended."""
         if self._was_congested:
-            self._turn_at = min(self._turn_at, now + _BYPASSED_S)
+            self._resume_at = min(self._resume_at, now + _RESUME_AFTER_S)
         batch = _Batch(self._pubsub.outgoing, self._pubsub.outgoing_bytes)
         self._pubsub.outgoing, self._pubsub.outgoing_bytes = [], 0
         self.batches.append(batch)
@@ -105,11 +106,11 @@ class Publishing:
     def update_congestion(self, now: float) -> bool:
         """Returns whether waiting publishers may continue now. Call it at the end of a tick."""
         pubsub, may_have_waited = self._pubsub, self._pubsub.is_congested
-        is_behind = self._port.publication_backlog_bytes() > CONGESTED_BYTES
-        pubsub.is_congested = self._was_congested = is_behind and now < self._turn_at
+        has_backlog = self._port.publication_backlog_bytes() > CONGESTED_BYTES
+        pubsub.is_congested = self._was_congested = has_backlog and now < self._resume_at
         if pubsub.is_congested:
             return False
-        self._turn_at = math.inf
+        self._resume_at = math.inf
         return may_have_waited
 
     def _send(self, part: list[tuple[bool, bytes, bytes]]) -> None:

@@ -74,11 +74,11 @@ _OPEN_BRACE: Final = ord("{")
 _NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
 _EVAL_NAMES: Final = {"evalsha": "eval", "evalsha_ro": "eval_ro"}
 _OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
+_PUBLISHING: Final = frozenset({"publish", "spublish"})
 #: Commands without keys that must not overtake the client's forwarded requests.
-_ORDERED: Final = frozenset({
+_ORDERED: Final = _PUBLISHING | frozenset({
     "wait", "waitaof", "dbsize", "cluster|countkeysinslot", "cluster|getkeysinslot",
 })  # fmt: skip
-_PUBLISHING: Final = frozenset({"publish", "spublish"})
 
 
 class _Command:
@@ -131,8 +131,6 @@ class RoutedCommands:
                 runnable.handler = partial(self._route_backup, command)
             elif name in ("script|load", "script|flush"):
                 runnable.handler = partial(self._change_scripts, command)
-            elif name in _PUBLISHING:
-                runnable.handler = partial(self._publish, command)
             elif name in _ORDERED or (runnable.spec.container == "function" and command.is_write):
                 runnable.handler = partial(self._run_in_order, command)
             elif keys and runnable.spec.group is not Group.PUBSUB:
@@ -401,12 +399,7 @@ class RoutedCommands:
             self._forwarding.require_idle(context.session)
             if command.is_script and command.is_write and self._replicas.overfilled:
                 self._forwarding.wait_for_room(context.session)
-        return command.handler(context, arguments)
-
-    def _publish(self, command: _Command, context: Context, arguments: list[bytes]) -> Outcome:
-        if not _must_run_here(context):
-            self._forwarding.require_idle(context.session)
-            if context.server.pubsub.is_congested:
+            if context.server.pubsub.is_congested and command.spec.name in _PUBLISHING:
                 self._forwarding.wait_for_room(context.session)
         return command.handler(context, arguments)
 
