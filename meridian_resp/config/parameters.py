@@ -496,7 +496,7 @@ class Parameters(StorageParameters):
         "peer-queue-max", 64 * _MEGABYTE, 16 * _MEGABYTE, Section.CLUSTER,
         "Data that may wait to be sent to another node. Beyond it, that node is disconnected"
         " and catches up later. Published messages have their own queue of this size."
-        " Those that wait for a script or a commit may take half of it.",
+        " Half as much again may wait for a script or a commit.",
         change=Change.NEVER,
     )
     phi_threshold: float = row(
