@@ -77,7 +77,7 @@ class TransportOptions:
             ("back_off_min_s", 0 < self.back_off_min_s <= longest, "above 0, to back_off_max_s"),
             ("jitter", 0 <= self.jitter < 1, "0 to below 1"),
             ("keepalive_s", 0 < self.keepalive_s < self.silence_s / 2, "below half silence_s"),
-            ("stall_s", self.stall_s > 0, "more than 0"),
+            ("stall_s", 0 < self.stall_s < self.keepalive_s, "above 0, below keepalive_s"),
             ("idle_s", self.idle_s > 0, "more than 0"),
             ("pause_s", self.pause_s > 0, "more than 0"),
             ("forget_s", self.forget_s > 0, "more than 0"),

@@ -285,12 +285,24 @@ class PeerSockets:
         if link.state is LinkState.CONNECTING:
             self._connected(link, now)
             return
+        if link.state is LinkState.GREETING and self._is_too_late_to_publish(link, now):
+            self._end(link, "timed out", now)
+            return
         if events & WRITABLE:
             self._transmit(link, now)
         if link.is_paused:
             self._keep_paused_link_alive(link, now)
         elif events & ~WRITABLE and link.connection is not None:
             self._read(link, link.connection, now)
+
+    def _is_too_late_to_publish(self, link: Link, now: float) -> bool:
+        """Reports whether the peer may close this link before the published messages arrive.
+
+        The peer's end comes up first, so a long script here looks like silence to it.
+        """
+        options = self._options
+        closes_at = link.sent_at + options.silence_s
+        return link.is_for_publications and now >= closes_at - options.pause_s
 
     def _keep_paused_link_alive(self, link: Link, now: float) -> None:
         """Sends keepalives, because the socket buffers hide slow reading from the peer."""

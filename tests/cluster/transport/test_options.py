@@ -23,6 +23,7 @@ def test_defaults_are_those_of_the_documents() -> None:
         ("back_off_min_s", 11.0),
         ("jitter", 1.0),
         ("keepalive_s", 10.0),
+        ("stall_s", 5.0),
         ("pending_max", 4096),
         ("accepts_max", 0),
         ("handshake_timeout_s", 0.0),

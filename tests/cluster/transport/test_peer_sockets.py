@@ -217,6 +217,28 @@ def test_the_first_published_message_survives_a_long_tick_of_its_sender(has_fail
     assert first.peers.statistics().dropped == 0
 
 
+@pytest.mark.parametrize("is_timer_first", [False, True])
+@pytest.mark.parametrize("ticks", range(1, 7))
+def test_a_long_tick_at_any_step_of_the_handshake_loses_no_published_message(
+    ticks: int, is_timer_first: bool
+) -> None:
+    group, first, second = joined()
+    sent = Publications([(False, b"news", b"before")])
+    first.peers.send(second.endpoint, sent)
+    for _ in range(ticks):
+        first.tick()
+        second.tick()
+    for _ in range(50):
+        group.now_s += 0.5
+        first.peers.fill_buffers()
+        second.peers.on_deadline(second.io.monotonic())
+        second.tick()
+    if is_timer_first:
+        first.peers.on_deadline(first.io.monotonic())
+    group.run()
+    assert [message for _, message in second.received[1:]] == [sent]
+
+
 def test_publishers_do_not_wait_for_a_peer_in_a_long_tick() -> None:
     group, first, second = joined()
     first.peers.send(second.endpoint, Publications([]))
