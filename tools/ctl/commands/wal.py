@@ -18,7 +18,7 @@ from storage import entry_format
 from storage.batch_format import decode_header, iterate_effects
 from storage.entry_format import EntryKind, decode_committed, decode_effects, decode_payload
 from storage.errors import CorruptionError, LogGapError, StorageError
-from storage.filenames import CURRENT, LOCK, UNFINISHED, FileKind
+from storage.filenames import CURRENT, LOCK, UNFINISHED, FileKind, parse_name
 from storage.group_logs import has_entries
 from storage.manifest.log import read_manifest
 from storage.os_files import OsFileSystem, sync_directory
@@ -112,7 +112,8 @@ def run_history(options: argparse.Namespace) -> Iterator[Line]:
     states: dict[str, LogState] = {}
     for files in directories:  # before the segments, because the log of a running server grows
         try:
-            if files.exists(CURRENT):
+            kinds = {parsed[0] for parsed in map(parse_name, files.names()) if parsed}
+            if kinds & {FileKind.CURRENT, FileKind.MANIFEST}:  # an archive has neither
                 states[files.directory] = log_state(read_manifest(files))
         except (StorageError, OSError) as error:
             note = f"cannot check whether {files.directory} has its newest segment: {error}"

@@ -24,7 +24,7 @@ from meridian_resp.transfer.backups import Continuation
 from storage.backups import LogPosition
 from storage.engine import Engine
 from storage.entry_format import encode_effects
-from storage.filenames import UNFINISHED, segment_name
+from storage.filenames import CURRENT, UNFINISHED, segment_name
 from storage.group_state import GroupState
 from storage.keys import metadata_key
 from storage.manifest.log import open_manifest
@@ -217,6 +217,15 @@ def test_history_does_not_need_a_manifest_of_its_own_version(
     assert main(["wal", "history", str(tmp_path)]) == 0
     output = capsys.readouterr().out
     assert output.startswith("note: cannot check whether") and "segment 2: " in output
+
+
+def test_history_says_that_it_cannot_check_a_directory_that_has_lost_current(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    add_segments(tmp_path, 2)
+    (tmp_path / CURRENT).unlink()
+    assert main(["wal", "history", str(tmp_path)]) == 0
+    assert capsys.readouterr().out.startswith("note: cannot check whether")
 
 
 def test_history_does_not_read_all_files_again_after_each_gap(
