@@ -41,6 +41,9 @@ AUTO_REBALANCE = "auto-rebalance"
 #: gives one split per partition instead of one per slot.
 OWNERS_SETTLE_S = 1.0
 SIZE_CHECK_S = 10.0
+#: A member that is ready to leave cancels its clients' blocking pops. It needs its links for this
+#: long, to receive the elements that were popped before.
+LEAVE_DELAY_S = 3.0
 
 
 class Rebalancing:
@@ -53,6 +56,7 @@ class Rebalancing:
         self._size_check_at = now + SIZE_CHECK_S
         self._members = _Stability()
         self._owners = _Stability()
+        self._leaving = _Stability()
         self._is_proposing = False
         #: Epoch and live members for which there was nothing to do.
         self._idle_for: tuple[int, frozenset[NodeId]] | None = None
@@ -104,7 +108,7 @@ class Rebalancing:
         owners_stable_s = self._owners.observe(current.wanted_owners, now)
         if current.orphans():
             return self._failover(current)
-        if removal := self._removal(current, live):
+        if removal := self._removal(current, live, now):
             return removal
         if is_copying := needs_reports(current):
             reports = self._fresh_reports(current)
@@ -198,23 +202,23 @@ class Rebalancing:
         self._state.outbox.log(logging.INFO, f"Rebalancing: {plan}")
         return plan.command
 
-    def _removal(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
+    def _removal(
+        self, current: ClusterMap, live: frozenset[NodeId], now: float
+    ) -> commands.MapCommand | None:
         """Finds a decommissioned member without replicas, and without a vote in the metadata log.
 
         A live member must confirm both in its report: after a cancelled move, it may be a voter of
         a partition although the map does not show this yet. Below protocol version 16, the map
         does not list such moves, so a dead member is removed all the same.
         """
-        for node, member in current.members.items():
-            if member.state is not MemberState.LEAVING or current.partitions_with(node):
-                continue
-            if node in current.cancelled_moves:
-                continue
+        leaving = list(filter(current.is_ready_to_leave, current.members))
+        has_waited = self._leaving.observe(leaving, now) >= LEAVE_DELAY_S
+        for node in leaving:
             is_recent = self._reporting.epoch == current.epoch
             report = self._reporting.reports.get(node) if is_recent else None
             if node in live and (report is None or report.copies or report.is_metadata_voter):
                 self._reporting.collect()
-            elif len(current.members) > 1:
+            elif has_waited and len(current.members) > 1:
                 return commands.RemoveMember(node)
         return None
 

@@ -321,6 +321,13 @@ class ClusterMap(Value, frozen=True):
             partition for _, partition in self.partitions.items() if node in partition.nodes()
         )
 
+    def is_ready_to_leave(self, node: NodeId) -> bool:
+        """Whether a node is a decommissioned member that no partition needs any more."""
+        member = self.members.get(node)
+        if member is None or member.state is not MemberState.LEAVING:
+            return False
+        return not self.partitions_with(node) and node not in self.cancelled_moves
+
     def voters_of(self, partition: MapPartition) -> Replicas:
         """Return the members that have the data; during a split, the voters of the parent."""
         if not partition.voters and partition.parent is not None:

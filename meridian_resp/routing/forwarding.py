@@ -168,7 +168,7 @@ class Forwarding:
         #: Clients whose next command waits for a full partition, in order of arrival.
         self._without_room: dict[Session, None] = {}
         self.must_retry = False
-        self._is_stopping = False
+        self._is_stopping = self._is_leaving = False
         self._last_number = 0
         self._answered = self._retried = self._unreachable = self._lost = 0
 
@@ -339,7 +339,7 @@ class Forwarding:
         if not request.is_settled:
             request.blocking = spec
             self._blocking[request.session] = request
-            if self._is_stopping:
+            if self._is_stopping or self._is_leaving:
                 self.end_wait(request.session, STOPPING)
 
     def find_blocked(self, session: Session) -> tuple[CommandSpec, list[bytes]] | None:
@@ -503,6 +503,15 @@ class Forwarding:
     def stop_blocking(self) -> list[Session]:
         """Cancels current and future blocking requests; returns the clients that have one now."""
         self._is_stopping = True
+        return self._cancel_blocking()
+
+    def set_leaving(self, is_leaving: bool) -> None:
+        """Cancels blocking requests while this node is about to lose its links to the leaders."""
+        self._is_leaving = is_leaving
+        if is_leaving:
+            self._cancel_blocking()
+
+    def _cancel_blocking(self) -> list[Session]:
         sessions = list(self._blocking)
         for session in sessions:
             self.end_wait(session, STOPPING)

@@ -300,7 +300,7 @@ class RoutedCommands:
     async def _wait_unblocked(self, context: Context, request: Request) -> bytes:
         """Returns the reply of a forwarded blocking command.
 
-        If the leader is lost or this node is stopping, the client is disconnected instead of
+        If the leader is lost, or this node stops or leaves, the client is disconnected instead of
         getting an error. Idle workers of job queues are always in a blocking command. They
         reconnect after a lost connection, but some, such as Celery's, exit after an error reply.
 

@@ -428,6 +428,8 @@ class ClusterServing:
         if cluster_map is not None and cluster_map.has_layout_of(before):
             self.replicas.map = cluster_map
             return
+        is_leaving = cluster_map is not None and cluster_map.is_ready_to_leave(self._port.own_id)
+        self.forwarding.set_leaving(is_leaving)
         if before is not None and (cluster_map is None or cluster_map.cluster != before.cluster):
             for connection in list(connections.by_node.values()):
                 connections.drop(connection, "this node has left its cluster", now)

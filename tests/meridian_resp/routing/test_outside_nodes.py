@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
+from cluster.metadata.values import MemberState
+from tests.harness.fake_cluster import node_id
 from tests.harness.histories import CLOSED
 from tests.harness.joined_servers import KEYS, JoinedServers
 from tests.harness.simulated_server import request
@@ -19,6 +22,13 @@ def remove(servers: JoinedServers, number: int) -> None:
     cluster = servers[number].cluster
     cluster.is_starting, cluster.expects_cluster = False, True
     cluster.set_map(None)
+
+
+def set_state(servers: JoinedServers, number: int, state: MemberState) -> None:
+    current, node = servers.map, node_id(number)
+    assert current is not None
+    members = {**current.members, node: replace(current.members[node], state=state)}
+    servers.set_map(replace(current, epoch=current.epoch + 1, members=members))
 
 
 @pytest.mark.parametrize("why", ["contact", "seeds"])
@@ -72,3 +82,42 @@ async def test_a_removed_node_ends_blocking_commands_and_empties_caches(
             assert (reply := await client.read()) is CLOSED or reply.startswith("CLUSTERDOWN")
         for client in (cache, broadcast, broadcast, broadcast):
             assert await client.read() == ["invalidate", None]
+
+
+async def test_no_element_is_popped_for_a_node_that_is_about_to_be_removed(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    served, waiting, late = [servers.connect(4) for _ in range(3)]
+    for client in (served, waiting):
+        client.send(f"BLPOP {A} 0")
+        await client.take()
+    servers.held.add((1, 4))
+    assert await servers.ask(1, f"RPUSH {A} job") == 1
+    set_state(servers, 4, MemberState.LEAVING)
+    await trio.sleep(0.5)
+    servers.heal()
+    assert await servers.ask(1, f"RPUSH {A} next", f"LLEN {A}") == 1
+    late.send(f"BLPOP {A} 0")
+    with trio.fail_after(1):
+        assert [await one.read() for one in (served, waiting, late)] == [
+            [A, "job"],
+            CLOSED,
+            CLOSED,
+        ]
+    set_state(servers, 4, MemberState.ACTIVE)
+    assert await servers.ask(4, f"BLPOP {A} 0") == [A, "next"]
+
+
+@pytest.mark.parametrize(
+    ("number", "state"), [(2, MemberState.LEAVING), (4, MemberState.DRAINING)]
+)
+async def test_clients_stay_blocked_on_a_node_that_has_partitions_or_is_only_drained(
+    servers: JoinedServers, autojump_clock: Clock, number: int, state: MemberState
+) -> None:
+    client = servers.connect(number)
+    client.send(f"BLPOP {A} 0")
+    await client.take()
+    set_state(servers, number, state)
+    await trio.sleep(1)
+    await servers.ask(1, f"RPUSH {A} job")
+    assert await client.read() == [A, "job"]
