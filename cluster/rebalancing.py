@@ -41,8 +41,8 @@ AUTO_REBALANCE = "auto-rebalance"
 #: gives one split per partition instead of one per slot.
 OWNERS_SETTLE_S = 1.0
 SIZE_CHECK_S = 10.0
-#: A member that is ready to leave cancels its clients' blocking pops. It needs its links for this
-#: long, to receive the elements that were popped before.
+#: The leader waits this long before it removes a member that is ready to leave. Meanwhile, the
+#: member cancels its clients' blocking pops and receives the elements that were already popped.
 LEAVE_DELAY_S = 3.0
 
 
@@ -56,7 +56,8 @@ class Rebalancing:
         self._size_check_at = now + SIZE_CHECK_S
         self._members = _Stability()
         self._owners = _Stability()
-        self._leaving = _Stability()
+        #: Since when each member has been ready to leave.
+        self._ready_since: dict[NodeId, float] = {}
         self._is_proposing = False
         #: Epoch and live members for which there was nothing to do.
         self._idle_for: tuple[int, frozenset[NodeId]] | None = None
@@ -211,14 +212,14 @@ class Rebalancing:
         a partition although the map does not show this yet. Below protocol version 16, the map
         does not list such moves, so a dead member is removed all the same.
         """
-        leaving = list(filter(current.is_ready_to_leave, current.members))
-        has_waited = self._leaving.observe(leaving, now) >= LEAVE_DELAY_S
-        for node in leaving:
+        ready = filter(current.is_ready_to_leave, current.members)
+        self._ready_since = {node: self._ready_since.get(node, now) for node in ready}
+        for node, since in self._ready_since.items():
             is_recent = self._reporting.epoch == current.epoch
             report = self._reporting.reports.get(node) if is_recent else None
             if node in live and (report is None or report.copies or report.is_metadata_voter):
                 self._reporting.collect()
-            elif has_waited and len(current.members) > 1:
+            elif now - since >= LEAVE_DELAY_S and len(current.members) > 1:
                 return commands.RemoveMember(node)
         return None
 

@@ -149,17 +149,18 @@ def test_a_member_that_leaves_is_emptied_and_removed() -> None:
     assert total == SLOT_COUNT
 
 
-def test_an_empty_member_gets_time_to_end_its_blocking_commands() -> None:
+def test_empty_members_get_time_to_end_their_blocking_commands() -> None:
+    """The delays of several members overlap."""
     world = CalmWorld(3, options=BY_HAND)
     world.meet()
-    asked, late = world.machines[0], world.world.add(BY_HAND)
-    world.meet(late)
-    node = late.node
-    assert node is not None and not map_of(asked).partitions_with(node)
-    world.must(asked, SetMemberState(node, MemberState.LEAVING))
-    world.run(2.5)
-    assert node in map_of(asked).members
-    world.run_until(lambda: node not in map_of(asked).members, 3.0)
+    asked, late = world.machines[0], [world.world.add(BY_HAND) for _ in range(4)]
+    world.meet(*late)
+    for machine in late:
+        assert machine.node is not None and not map_of(asked).partitions_with(machine.node)
+        world.must(asked, SetMemberState(machine.node, MemberState.LEAVING))
+    world.run(2.0)
+    assert len(map_of(asked).members) == 7
+    world.run_until(lambda: len(map_of(asked).members) == 3, 7.0)
 
 
 def test_a_dead_member_of_a_cancelled_move_stays_until_the_group_has_reported(
