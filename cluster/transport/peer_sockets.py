@@ -253,7 +253,10 @@ class PeerSockets:
         try:
             sent = link.transmit(self._poller, self._options.send_bytes)
         except OSError as failure:
-            self._end(link, f"write failed: {failure.strerror}", now)
+            # The peer may have closed the link after its last replies. `_read` delivers those,
+            # and then ends the link.
+            if not (link.is_up and isinstance(failure, ConnectionError)):
+                self._end(link, f"write failed: {failure.strerror}", now)
             return
         if sent:
             self._traffic.bytes_out += sent

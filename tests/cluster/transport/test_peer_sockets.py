@@ -108,6 +108,16 @@ def test_a_peer_that_does_not_read_costs_no_system_calls() -> None:
     assert numbers(second) == [1, *range(10)]
 
 
+def test_a_failed_write_does_not_discard_the_last_messages_of_the_peer() -> None:
+    group, first, second = joined()
+    second.links[0].send(ClaimsRequest(2))
+    second.peers.close()
+    first.peers.send(second.endpoint, ClaimsRequest(3))
+    first.peers.flush()
+    group.run()
+    assert numbers(first) == [2] and first.links[0].is_closing
+
+
 def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
     group, first, second = joined()
     half = GroupMessages(bytes(15 << 20))
@@ -422,11 +432,11 @@ def test_a_name_is_looked_up_without_waiting() -> None:
 def test_filling_the_buffers_leaves_a_broken_link_to_the_reactor() -> None:
     """The caller may have interrupted the code that the callbacks would run."""
     group, first, second = joined()
-    ends_of(group, second.endpoint.host)[0].is_closed = True
+    ends_of(group, second.endpoint.host)[0].close()
     first.peers.send(second.endpoint, ClaimsRequest(2))
     first.peers.fill_buffers()
     assert first.links[0].is_up
-    first.peers.flush()
+    first.tick()
     assert not first.peers.links()
 
 
