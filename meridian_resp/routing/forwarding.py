@@ -500,22 +500,17 @@ class Forwarding:
         else:
             self._settle(request, error(f"CLUSTERDOWN {text}"))
 
-    def stop_blocking(self) -> list[Session]:
-        """Cancels current and future blocking requests; returns the clients that have one now."""
+    def stop_blocking(self) -> None:
+        """Cancels current and future blocking requests."""
         self._is_stopping = True
-        return self._cancel_blocking()
+        self.set_leaving(True)
 
     def set_leaving(self, is_leaving: bool) -> None:
         """Cancels blocking requests while this node is about to lose its links to the leaders."""
         self._is_leaving = is_leaving
         if is_leaving:
-            self._cancel_blocking()
-
-    def _cancel_blocking(self) -> list[Session]:
-        sessions = list(self._blocking)
-        for session in sessions:
-            self.end_wait(session, STOPPING)
-        return sessions
+            for session in list(self._blocking):
+                self.end_wait(session, STOPPING)
 
     def stop(self) -> None:
         """Ends the requests that could wait for long, because this server is stopping."""

@@ -358,10 +358,12 @@ class ClusterServing:
 
     async def prepare_stop(self) -> None:
         """Resigns, and delivers the elements that other nodes have popped for blocked clients."""
-        cancelled = self.forwarding.stop_blocking()
+        self.forwarding.stop_blocking()
+        # These include clients whose element has arrived, but is not in their output yet.
+        blocked = [session for session in self._sessions() if session.is_blocked_elsewhere]
         await self.resign()
         with trio.move_on_after(_RESIGN_S):
-            for session in cancelled:
+            for session in blocked:
                 while session.is_blocked and not session.is_closing:
                     self._output.request_tick()
                     await trio.sleep(0.02)
@@ -375,6 +377,15 @@ class ClusterServing:
                 await trio.sleep(0.02)
             if self.connections.by_node:
                 await trio.sleep(_CHECK_S)  # requests that are on their way here get a refusal
+
+    @property
+    def owes_replies(self) -> bool:
+        """Whether replies to other nodes may wait for an fsync, a quorum or a full socket."""
+        peers = self.connections.by_node.values()
+        return any(
+            (peer.reply_bytes or peer.replies or peer.queued_bytes) and not peer.is_silent
+            for peer in peers
+        )
 
     async def save_clean_stop(self, engine: Engine) -> None:
         """Records a clean shutdown, or that acknowledged writes may be lost.

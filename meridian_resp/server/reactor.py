@@ -65,6 +65,8 @@ _NEW_ELEMENTS_MAX: Final = 10_000
 _PAUSE_ALL_S: Final = 0.02
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
+#: How long a stopping node tries to send its last replies to other nodes.
+_ANSWER_NODES_S: Final = 3.0
 
 
 class Reactor:
@@ -521,6 +523,20 @@ class Reactor:
             replicas = self._close_unless_lagging(replicas)
             self.end_tick()
             lingering.close_finished()
+        if self._cluster is not None:
+            await self._answer_nodes(self._cluster)
+
+    async def _answer_nodes(self, cluster: ClusterServing) -> None:
+        """Sends the replies of forwarded requests that have run, and runs no further ones.
+
+        Such a reply may have the only copy of a popped element.
+        """
+        with trio.move_on_after(_ANSWER_NODES_S):
+            while cluster.owes_replies:
+                await trio.sleep(0.01)  # `Io.wait` would return at once while requests are waiting
+                self.begin_tick()
+                cluster.begin_tick(self._io.poll())
+                self.end_tick()
 
     def _close_unless_lagging(self, sessions: Iterable[Session]) -> list[Session]:
         """Returns the Redis replicas that have yet to acknowledge writes, and closes the others.

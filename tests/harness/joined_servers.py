@@ -372,6 +372,17 @@ class JoinedServers:
         self.held.clear()
         self.wakeup.ring()
 
+    def kill_after_delivery(self, number: int) -> None:
+        """Kills a server. Its peers read its last messages and the end of the link at once."""
+        for place in [place for place in self.links if number in place]:
+            link = self.links.pop(place)
+            end = link if place[0] == number else link.other
+            while end.queue:
+                self._deliver_next(end)
+            link.is_up = link.other.is_up = False
+            end.peer.serving.on_link_down(end.other)
+        self.kill(number)
+
     async def throttle(self, source: int, target: int, bytes_per_s: int) -> None:
         """Limits the speed from one server to another, until cancelled."""
         self.delayed.add((source, target))

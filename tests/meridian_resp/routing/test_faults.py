@@ -10,6 +10,7 @@ import trio
 from trio.abc import Clock
 
 from cluster.repairs import Repairs
+from meridian_resp.config.choices import AppendFsync
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.database import SHARD_MASK, Database
 from meridian_resp.keyspace.element_access import ElementAccess
@@ -26,7 +27,7 @@ from meridian_resp.session.session import Session
 from meridian_resp.session.tracking import Tracking
 from meridian_resp.types.hashes.expiries import Expiries
 from tests.harness.effort import effort
-from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
 from tests.sim.server_simulation import run_seed
 
 A, B, C = KEYS.values()
@@ -288,6 +289,46 @@ async def test_a_stopping_node_delivers_an_element_that_was_popped_for_its_clien
         servers.heal()
     assert await served.take() + await waiting.take() == [[C, "job"]]
     assert await servers.ask(3, f"RPUSH {C} next", f"LLEN {C}") == 1
+
+
+async def test_a_stopping_node_delivers_an_element_from_a_leader_that_has_just_ended(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(2, replicas=1) as servers:
+        client = servers.connect(2)
+        client.send(f"BLPOP {A} 0")
+        await client.take()
+        servers.held.add((1, 2))
+        assert await servers.ask(1, f"RPUSH {A} job") == 1
+        servers[2].io.paused_until = trio.current_time() + 0.1  # the stop begins before a tick
+        servers.kill_after_delivery(1)
+        await servers.stop(2)
+        assert await client.take() == [[A, "job"]]
+
+
+async def test_a_stopping_leader_answers_the_forwarded_requests_that_it_has_run(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The reply waits for a slow fsync. Requests that arrive meanwhile do not run."""
+
+    async def run_slowly(call: Callable[[], object]) -> object:
+        await trio.sleep(0.4)
+        return call()
+
+    async with joined(2, replicas=1, appendfsync=AppendFsync.ALWAYS) as servers:
+        assert await servers.ask(1, f"RPUSH {A} second first") == 2
+        monkeypatch.setattr(servers[1].engine._syncer, "_run_blocking", run_slowly)
+        early, late = servers.connect(2), servers.connect(2)
+        early.send(f"RPOP {A}")
+        assert await early.take() == []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(servers.stop, 1)
+            await trio.sleep(0.3)
+            late.send(f"RPOP {A}")
+        assert await early.read() == "first"
+        assert (await late.read()).startswith("UNKNOWN")
+        await servers.start(1)
+        assert await servers.ask(2, f"LRANGE {A} 0 -1") == ["second"]
 
 
 @pytest.mark.parametrize(
