@@ -40,6 +40,10 @@ class PeerLink(Protocol):
         """Whether this node opened the connection."""
 
     @property
+    def number(self) -> int:
+        """The descriptor of the socket."""
+
+    @property
     def queued_bytes(self) -> int:
         """Bytes that have not been sent yet."""
 

@@ -312,10 +312,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "limits the memory of the process; compares samples of keys",
         "limits the memory of keys and values, which takes about 100 bytes more per key; the "
         "policies lru, lfu and random are the same approximate LRU. Keys that a restart finds on "
-        "disk count as unused. Other keys count as unused only after earlier evictions have "
-        "passed them, so the first evictions are random. If a lower limit or a large write needs "
-        "many at once, they include keys in use and keys just written. Where few keys have an "
-        "expiry, the volatile policies evict those that expire first",
+        "disk count as unused. The use of other keys is recorded only from the first eviction "
+        "on, so the first evictions are random. If a lower limit or a large write needs many at "
+        "once, they include keys in use and keys just written. Where few keys have an expiry, "
+        "the volatile policies evict those that expire first",
         "The log, tables and worker processes need memory, too; see docs/benchmarking.md. The "
         "hit rates are similar, and a read records no time.",
     ),

@@ -479,14 +479,14 @@ async def _serve_clients(
 
 
 async def _drain(node: Node, settings: Settings) -> None:
-    """Sends pending replies to clients, for at most `shutdown-timeout`."""
+    """Sends pending replies to clients and other nodes, for at most `shutdown-timeout`."""
     with trio.move_on_after(settings.shutdown_timeout_s) as limit:
         try:
             await node.reactor.drain()
         except StorageError as failure:
             logger.error("The log could not be synced, so some replies are not sent: %s", failure)
     if limit.cancelled_caught:
-        logger.warning("Some clients did not read their replies within shutdown-timeout")
+        logger.warning("Some clients or nodes did not read their replies within shutdown-timeout")
 
 
 def _listen(node: Node, settings: Settings, assignment: Assignment | None = None) -> None:

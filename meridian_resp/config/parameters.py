@@ -240,7 +240,7 @@ class Parameters(StorageParameters):
     )
     shutdown_timeout_s: int = integer(
         "shutdown-timeout", 10, 0, INT32_MAX, Section.REACTOR,
-        "Time that clients have to read pending replies when the server stops.", unit="s",
+        "Time that clients and other nodes have to read pending replies at a stop.", unit="s",
     )
 
     # Data directory and durability

@@ -11,6 +11,7 @@ whichever node becomes its leader.
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -94,6 +95,8 @@ class Connection(Peer):
         self.unsent: deque[GroupMessages] = deque()
         self._unsent_bytes = 0
         self._longest_bytes = 0
+        #: Size of the messages that were queued after the last one with replies.
+        self._bytes_after_replies = math.inf
         self._received = bytearray()
 
     @property
@@ -107,6 +110,7 @@ class Connection(Peer):
         """
         data = encode_tick(message)
         size = len(data)
+        self._bytes_after_replies = 0 if message.replies else self._bytes_after_replies + size
         if size <= PART_BYTES and not self.unsent and self.link.queued_bytes < _LINK_BYTES_MAX:
             return self.link.send(GroupMessages(data))
         self._longest_bytes = max(self._longest_bytes, size) if self.unsent else size
@@ -115,6 +119,16 @@ class Connection(Peer):
             end = start + PART_BYTES
             self.unsent.append(GroupMessages(data[start:end], is_last=end >= size))
         return self._unsent_bytes - self._longest_bytes <= bytes_max and self.send_parts()
+
+    def has_unsent_replies(self, socket_bytes: int) -> bool:
+        """Reports whether a reply is waiting for an fsync, for a quorum or for the peer to read.
+
+        `socket_bytes` is the number of unsent bytes in the socket buffer. The queues also have
+        frame headers and messages of the control plane, so a sent reply may count as unsent.
+        """
+        if self.reply_bytes or self.replies:
+            return True
+        return self.queued_bytes + socket_bytes > self._bytes_after_replies
 
     def send_parts(self) -> bool:
         """Moves waiting parts to the link; returns False if the link has failed."""

@@ -378,15 +378,6 @@ class ClusterServing:
             if self.connections.by_node:
                 await trio.sleep(_CHECK_S)  # requests that are on their way here get a refusal
 
-    @property
-    def owes_replies(self) -> bool:
-        """Whether replies to other nodes may wait for an fsync, a quorum or a full socket."""
-        peers = self.connections.by_node.values()
-        return any(
-            (peer.reply_bytes or peer.replies or peer.queued_bytes) and not peer.is_silent
-            for peer in peers
-        )
-
     async def save_clean_stop(self, engine: Engine) -> None:
         """Records a clean shutdown, or that acknowledged writes may be lost.
 

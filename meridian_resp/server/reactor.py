@@ -65,8 +65,6 @@ _NEW_ELEMENTS_MAX: Final = 10_000
 _PAUSE_ALL_S: Final = 0.02
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
-#: How long a stopping node tries to send its last replies to other nodes.
-_ANSWER_NODES_S: Final = 3.0
 
 
 class Reactor:
@@ -480,8 +478,8 @@ class Reactor:
                 session.connection.close()
 
     async def drain(self) -> None:
-        """Stops executing commands; returns when all clients have received their replies and are
-        closed.
+        """Stops executing commands; returns when all clients and nodes have received their
+        replies, and the clients are closed.
 
         Must be called after `run` was cancelled. If this is cancelled, `close_all` closes the
         rest. Raises StorageError if replies wait for an fsync that fails.
@@ -531,12 +529,15 @@ class Reactor:
 
         Such a reply may have the only copy of a popped element.
         """
-        with trio.move_on_after(_ANSWER_NODES_S):
-            while cluster.owes_replies:
-                await trio.sleep(0.01)  # `Io.wait` would return at once while requests are waiting
-                self.begin_tick()
-                cluster.begin_tick(self._io.poll())
-                self.end_tick()
+        while any(
+            peer.has_unsent_replies(self._io.unsent_bytes(peer.link.number))
+            for peer in cluster.connections.by_node.values()
+            if not peer.is_silent
+        ):
+            await trio.sleep(0.01)  # `Io.wait` would return at once while requests are waiting
+            self.begin_tick()
+            cluster.begin_tick(self._io.poll())
+            self.end_tick()
 
     def _close_unless_lagging(self, sessions: Iterable[Session]) -> list[Session]:
         """Returns the Redis replicas that have yet to acknowledge writes, and closes the others.

@@ -133,6 +133,7 @@ class Link:
         self.other: Link = other or Link(peer, owner, self)
         self.queue: deque[bytes] = deque()
         self.queued_bytes = 0
+        self.number = -1
         self.is_up = True
         self.is_paused = False
         self.receiving_at: float | None = None
@@ -202,6 +203,10 @@ class _PausingIo(MemoryIo):
     @property
     def is_paused(self) -> bool:
         return trio.current_time() < self.paused_until
+
+    def unsent_bytes(self, number: int) -> int:
+        """Links have no socket buffers."""
+        return 0 if number < 0 else super().unsent_bytes(number)
 
     def wall_ms(self) -> int:
         """The same on all servers, also after a restart."""

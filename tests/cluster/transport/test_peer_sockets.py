@@ -118,6 +118,17 @@ def test_a_failed_write_does_not_discard_the_last_messages_of_the_peer() -> None
     assert numbers(first) == [2] and first.links[0].is_closing
 
 
+def test_a_write_that_times_out_ends_the_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    def time_out(data: bytes) -> int:
+        raise OSError(errno.ETIMEDOUT, "Connection timed out")
+
+    group, first, second = joined()
+    monkeypatch.setattr(ends_of(group, first.endpoint.host)[0], "send", time_out)
+    first.peers.send(second.endpoint, ClaimsRequest(2))
+    first.peers.flush()
+    assert first.down == [(second.identity.node, "write failed: Connection timed out")]
+
+
 def test_a_full_queue_drops_the_message_and_nothing_else() -> None:
     group, first, second = joined()
     half = GroupMessages(bytes(15 << 20))

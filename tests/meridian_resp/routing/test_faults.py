@@ -18,6 +18,7 @@ from meridian_resp.keyspace.memory_limit import MemoryLimit
 from meridian_resp.keyspace.stored_dict import StoredDict
 from meridian_resp.keyspace.values import ABSENT
 from meridian_resp.routing.change_feed import ChangeFeed
+from meridian_resp.routing.connections import Connection
 from meridian_resp.routing.forwarding import Forwarding, Request
 from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
@@ -304,6 +305,44 @@ async def test_a_stopping_node_delivers_an_element_from_a_leader_that_has_just_e
         servers.kill_after_delivery(1)
         await servers.stop(2)
         assert await client.take() == [[A, "job"]]
+
+
+@pytest.mark.parametrize("is_in_socket", [False, True])
+async def test_a_stopping_leader_waits_until_a_slow_node_has_its_reply(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, is_in_socket: bool
+) -> None:
+    async with joined(2, replicas=1) as servers:
+        await servers.ask(2, f"RPUSH {A} job")
+        link, client = servers.links[1, 2], servers.connect(2)
+        servers.held.add((1, 2))
+        client.send(f"RPOP {A}")
+        assert await client.take() == []
+        if is_in_socket:
+            monkeypatch.setattr(Connection, "queued_bytes", 0)
+            monkeypatch.setattr(servers[1].io, "unsent_bytes", lambda _: link.queued_bytes)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(servers.stop, 1)
+            await trio.sleep(0.6)
+            servers.heal()
+        assert await client.read() == "job"
+
+
+@pytest.mark.parametrize("has_reply", [False, True])
+async def test_a_stop_waits_neither_for_a_lagging_follower_nor_for_a_silent_node(
+    servers: JoinedServers, autojump_clock: Clock, has_reply: bool
+) -> None:
+    assert await servers.ask(3, f"SET {A} 1") == "OK"
+    write = f"SET {{{A}}}long {'x' * 10_000}"
+    assert await servers.ask(1, write) == "OK"
+    servers.held.add((1, 3))
+    if has_reply:
+        client = servers.connect(3)
+        client.send(f"INCR {A}")
+        assert await client.take() == []
+        servers.held.add((3, 1))
+    assert await servers.ask(1, write) == "OK"
+    with trio.fail_after(6):
+        await servers.stop(1)
 
 
 async def test_a_stopping_leader_answers_the_forwarded_requests_that_it_has_run(
