@@ -496,7 +496,7 @@ class Parameters(StorageParameters):
         "peer-queue-max", 64 * _MEGABYTE, 16 * _MEGABYTE, Section.CLUSTER,
         "Data that may wait to be sent to another node. Beyond it, that node is disconnected"
         " and catches up later. Published messages have their own queue of this size."
-        " Half as much again may wait for a script or a commit.",
+        " Those that wait for a script or a commit may take another half of this size.",
         change=Change.NEVER,
     )
     phi_threshold: float = row(
