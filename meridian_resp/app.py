@@ -6,10 +6,10 @@
           └─ server nursery   the node: reactor, expiry, long commands; HTTP endpoint
 
 The outermost nursery ends last. After SIGTERM, SIGINT or SHUTDOWN, the current tick is completed,
-no more connections are accepted, and the server nursery is cancelled. Clients get their pending
-replies (for at most `shutdown-timeout`), the node leaves the cluster, the engine syncs its log and
-closes, and the process exits with 0. A second signal, or one before clients are served, ends the
-process immediately (`__main__.py`). SIGHUP reopens the log file.
+no more connections are accepted, and the server nursery is cancelled. Clients and other nodes get
+their pending replies (see `shutdown-timeout`), the node leaves the cluster, the engine syncs its
+log and closes, and the process exits with 0. A second signal, or one before clients are served,
+ends the process immediately (`__main__.py`). SIGHUP reopens the log file.
 
 With `workers`, `run_workers` takes the place of `run`, and each worker is a process with `run`.
 """
@@ -87,6 +87,8 @@ _GC_THRESHOLDS = (1000, 4, 1_000_000_000)
 #: How long the reactor may have to wait for the interpreter lock while another thread opens tables
 #: or syncs files. Clients would notice Python's default of 5 ms.
 _SWITCH_INTERVAL_S = 0.0005
+#: Forwarded requests can run until `shutdown-timeout`, so their replies get this much extra time.
+_LAST_REPLIES_S = 0.5
 
 
 def main(settings: Settings, assignment: Assignment | None = None) -> int:
@@ -479,7 +481,7 @@ async def _serve_clients(
 
 
 async def _drain(node: Node, settings: Settings) -> None:
-    """Sends pending replies to clients and other nodes, for at most `shutdown-timeout`."""
+    """Sends pending replies to clients and other nodes, for about `shutdown-timeout`."""
     with trio.move_on_after(settings.shutdown_timeout_s) as limit:
         try:
             await node.reactor.drain()
@@ -487,6 +489,8 @@ async def _drain(node: Node, settings: Settings) -> None:
             logger.error("The log could not be synced, so some replies are not sent: %s", failure)
     if limit.cancelled_caught:
         logger.warning("Some clients or nodes did not read their replies within shutdown-timeout")
+        with trio.move_on_after(_LAST_REPLIES_S):
+            await node.reactor.answer_nodes()
 
 
 def _listen(node: Node, settings: Settings, assignment: Assignment | None = None) -> None:

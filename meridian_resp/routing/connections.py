@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from cluster.transport.messages import GroupConnection, GroupMessages
-from meridian_resp.routing.messages import TickMessage, decode_tick, encode_tick
+from meridian_resp.routing.messages import Status, TickMessage, decode_tick, encode_tick
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class Connection(Peer):
         self.unsent: deque[GroupMessages] = deque()
         self._unsent_bytes = 0
         self._longest_bytes = 0
-        #: Size of the messages that were queued after the last one with replies.
+        #: Size of the messages that were queued after the last reply for a client.
         self._bytes_after_replies = math.inf
         self._received = bytearray()
 
@@ -110,7 +110,11 @@ class Connection(Peer):
         """
         data = encode_tick(message)
         size = len(data)
-        self._bytes_after_replies = 0 if message.replies else self._bytes_after_replies + size
+        self._bytes_after_replies += size
+        for reply in message.replies:
+            if reply.status is Status.ANSWERED:
+                self._bytes_after_replies = 0
+                break
         if size <= PART_BYTES and not self.unsent and self.link.queued_bytes < _LINK_BYTES_MAX:
             return self.link.send(GroupMessages(data))
         self._longest_bytes = max(self._longest_bytes, size) if self.unsent else size

@@ -280,6 +280,16 @@ class ForwardExecution:
     def receive(self, peer: Peer, requests: list[ForwardedRequest]) -> None:
         self.received.setdefault(peer, deque()).extend(requests)
 
+    def refuse_received(self) -> None:
+        """Refuses the requests that have not started, because this node is stopping."""
+        while self.received:
+            peer, requests = self.received.popitem()
+            peer.replies += [
+                ForwardedReply(request.number, b"", Status.NOT_LEADER)
+                for request in requests
+                if request.kind not in (Kind.CANCEL, _SCRIPTS)
+            ]
+
     def retry_held(self) -> None:
         """Lets `run` retry the requests that wait for their partition."""
         self._is_held_due = bool(self._held)

@@ -478,8 +478,9 @@ class Reactor:
                 session.connection.close()
 
     async def drain(self) -> None:
-        """Stops executing commands; returns when all clients and nodes have received their
-        replies, and the clients are closed.
+        """Stops executing the commands of clients; returns when all replies are sent.
+
+        Forwarded requests still run until the last client is closed.
 
         Must be called after `run` was cancelled. If this is cancelled, `close_all` closes the
         rest. Raises StorageError if replies wait for an fsync that fails.
@@ -521,22 +522,22 @@ class Reactor:
             replicas = self._close_unless_lagging(replicas)
             self.end_tick()
             lingering.close_finished()
-        if self._cluster is not None:
-            await self._answer_nodes(self._cluster)
+        await self.answer_nodes()
 
-    async def _answer_nodes(self, cluster: ClusterServing) -> None:
-        """Sends the replies of forwarded requests that have run, and runs no further ones.
+    async def answer_nodes(self) -> None:
+        """Sends the replies of forwarded requests that have run, and refuses further ones.
 
-        Such a reply may have the only copy of a popped element.
+        Such a reply may have the only copy of a popped element. This is the last step of `drain`.
         """
-        while any(
+        cluster = self._cluster
+        while cluster is not None and any(
             peer.has_unsent_replies(self._io.unsent_bytes(peer.link.number))
             for peer in cluster.connections.by_node.values()
-            if not peer.is_silent
         ):
-            await trio.sleep(0.01)  # `Io.wait` would return at once while requests are waiting
+            await trio.sleep(0.01)  # the socket buffers drain without an event
             self.begin_tick()
             cluster.begin_tick(self._io.poll())
+            cluster.execution.refuse_received()
             self.end_tick()
 
     def _close_unless_lagging(self, sessions: Iterable[Session]) -> list[Session]:

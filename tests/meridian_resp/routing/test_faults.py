@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 from trio.abc import Clock
 
 from cluster.repairs import Repairs
+from meridian_resp.app import _drain
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.database import SHARD_MASK, Database
@@ -28,7 +30,7 @@ from meridian_resp.session.session import Session
 from meridian_resp.session.tracking import Tracking
 from meridian_resp.types.hashes.expiries import Expiries
 from tests.harness.effort import effort
-from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.joined_servers import KEYS, JoinedServer, JoinedServers, joined
 from tests.sim.server_simulation import run_seed
 
 A, B, C = KEYS.values()
@@ -322,41 +324,45 @@ async def test_a_stopping_leader_waits_until_a_slow_node_has_its_reply(
             monkeypatch.setattr(servers[1].io, "unsent_bytes", lambda _: link.queued_bytes)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(servers.stop, 1)
-            await trio.sleep(0.6)
+            servers.held.add((2, 1))
+            await trio.sleep(3)
             servers.heal()
         assert await client.read() == "job"
 
 
-@pytest.mark.parametrize("has_reply", [False, True])
-async def test_a_stop_waits_neither_for_a_lagging_follower_nor_for_a_silent_node(
-    servers: JoinedServers, autojump_clock: Clock, has_reply: bool
+async def test_a_stop_does_not_wait_for_a_lagging_follower_with_an_idle_client(
+    servers: JoinedServers, autojump_clock: Clock
 ) -> None:
     assert await servers.ask(3, f"SET {A} 1") == "OK"
     write = f"SET {{{A}}}long {'x' * 10_000}"
     assert await servers.ask(1, write) == "OK"
+    idle = servers.connect(3)
+    idle.send(f"BLPOP {{{A}}}list 0")
+    await idle.take()
     servers.held.add((1, 3))
-    if has_reply:
-        client = servers.connect(3)
-        client.send(f"INCR {A}")
-        assert await client.take() == []
-        servers.held.add((3, 1))
     assert await servers.ask(1, write) == "OK"
     with trio.fail_after(6):
         await servers.stop(1)
 
 
-async def test_a_stopping_leader_answers_the_forwarded_requests_that_it_has_run(
+@pytest.fixture
+def slow_down_fsync(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The reply waits for a slow fsync. Requests that arrive meanwhile do not run."""
-
+) -> Callable[[JoinedServer], None]:
     async def run_slowly(call: Callable[[], object]) -> object:
         await trio.sleep(0.4)
         return call()
 
+    return lambda server: monkeypatch.setattr(server.engine._syncer, "_run_blocking", run_slowly)
+
+
+async def test_a_stopping_leader_answers_the_forwarded_requests_that_it_has_run(
+    autojump_clock: Clock, slow_down_fsync: Callable[[JoinedServer], None]
+) -> None:
+    """The reply waits for a slow fsync. Requests that arrive meanwhile are refused."""
     async with joined(2, replicas=1, appendfsync=AppendFsync.ALWAYS) as servers:
         assert await servers.ask(1, f"RPUSH {A} second first") == 2
-        monkeypatch.setattr(servers[1].engine._syncer, "_run_blocking", run_slowly)
+        slow_down_fsync(servers[1])
         early, late = servers.connect(2), servers.connect(2)
         early.send(f"RPOP {A}")
         assert await early.take() == []
@@ -365,9 +371,27 @@ async def test_a_stopping_leader_answers_the_forwarded_requests_that_it_has_run(
             await trio.sleep(0.3)
             late.send(f"RPOP {A}")
         assert await early.read() == "first"
-        assert (await late.read()).startswith("UNKNOWN")
         await servers.start(1)
-        assert await servers.ask(2, f"LRANGE {A} 0 -1") == ["second"]
+        assert await late.read() == "second"
+
+
+async def test_a_client_that_does_not_read_costs_no_other_node_its_reply(
+    autojump_clock: Clock, slow_down_fsync: Callable[[JoinedServer], None]
+) -> None:
+    async with joined(2, replicas=1, appendfsync=AppendFsync.ALWAYS) as servers:
+        leader, client = servers[1], servers.connect(2)
+        await servers.ask(1, f"RPUSH {A} job", f"SET {B} {'x' * 10_000}")
+        leader.io.connect(buffer_bytes=1000).send(f"GET {B}\r\n".encode())
+        await trio.testing.wait_all_tasks_blocked()
+        slow_down_fsync(leader)
+        leader.settings.shutdown_timeout_s = 1
+        leader.node_scope.cancel()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_drain, leader.node, leader.settings)
+            await trio.sleep(0.85)
+            client.send(f"RPOP {A}")
+        servers.kill_after_delivery(1)
+        assert await client.read() == "job"
 
 
 @pytest.mark.parametrize(
