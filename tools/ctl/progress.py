@@ -19,6 +19,9 @@ from tools.ctl.output import Failure, Line, duration, labels, plural, size, tabl
 
 BAR_WIDTH = 16
 MOVE_HEADINGS = ("PARTITION", "STATE", "FROM", "TO", "KEYS", "TO COPY")
+#: How long to wait for the removal of an empty node. Until then, it may still deliver popped
+#: elements to its clients.
+_REMOVAL_S = 15.0
 _HAS_LEFT = (
     "the change was made, but the asked node has left the cluster and cannot show its progress."
     " Do not switch a node off yet. Ask another node with --server"
@@ -156,6 +159,10 @@ def wait_drained(
                 raise Failure(" ".join([f"{line.text}. No move is possible.", *plan.notes]))
         yield from bar.explain(status)
         bar.pause(status, line.text)
+    for _ in range(round(_REMOVAL_S / pace.interval_s)):
+        if not any(it.node == node and it.state == "leaving" for it in cluster.nodes()):
+            break
+        pace.sleep(pace.interval_s)
     yield line
 
 

@@ -114,6 +114,22 @@ def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:
     assert lines[-1].text.endswith("can be switched off")
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_decommission_waits_a_limited_time_for_the_removal(is_removed: bool) -> None:
+    leaving = run(JOINED, c.SetMemberState(D, MemberState.LEAVING))
+    cluster, pauses_s = fake_cluster(leaving), []
+
+    def sleep(seconds: float) -> None:
+        pauses_s.append(seconds)
+        if is_removed and sum(pauses_s) >= 3:
+            cluster.set_map(run(leaving, c.RemoveMember(D)))
+
+    with cluster_server(cluster) as server, Connection(server.address) as connection:
+        lines = list(wait_drained(Cluster(connection), D, Pace(sleep=sleep)))
+    assert sum(pauses_s) == pytest.approx(3 if is_removed else 15, abs=1)
+    assert lines[-1].text.endswith("can be switched off")
+
+
 def test_a_dead_node_of_a_cancelled_move_does_not_count_as_empty() -> None:
     upgrades = [c.UpdateMember(replace(it, protocol_max=PROTOCOL_MAX)) for it in MEMBERS]
     planned = committed(run(JOINED, *upgrades))
