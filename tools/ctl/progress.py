@@ -146,7 +146,7 @@ def wait_drained(
     """Shows the progress until the node may be switched off.
 
     Raises:
-        Failure: its replicas do not move.
+        Failure: its replicas do not move, or it was activated meanwhile.
     """
     bar = _Bar(pace)
     while not (line := drain_line(cluster, node, is_self=is_self)).data["may_be_switched_off"]:
@@ -160,7 +160,10 @@ def wait_drained(
         yield from bar.explain(status)
         bar.pause(status, line.text)
     for _ in range(round(_REMOVAL_S / pace.interval_s)):
-        if not any(it.node == node and it.state == "leaving" for it in cluster.nodes()):
+        state = next((it.state for it in cluster.nodes() if it.node == node), None)
+        if state == "active":
+            raise Failure("the node is active again: do not switch it off")
+        if state != "leaving":
             break
         pace.sleep(pace.interval_s)
     yield line

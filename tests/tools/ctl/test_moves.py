@@ -130,6 +130,14 @@ def test_decommission_waits_a_limited_time_for_the_removal(is_removed: bool) -> 
     assert lines[-1].text.endswith("can be switched off")
 
 
+def test_decommission_fails_if_the_node_is_activated_before_its_removal() -> None:
+    cluster = fake_cluster(run(JOINED, c.SetMemberState(D, MemberState.LEAVING)))
+    pace = Pace(sleep=lambda seconds: cluster.set_map(JOINED))
+    with cluster_server(cluster) as server, Connection(server.address) as connection:
+        with pytest.raises(Failure, match="active again: do not switch it off"):
+            list(wait_drained(Cluster(connection), D, pace))
+
+
 def test_a_dead_node_of_a_cancelled_move_does_not_count_as_empty() -> None:
     upgrades = [c.UpdateMember(replace(it, protocol_max=PROTOCOL_MAX)) for it in MEMBERS]
     planned = committed(run(JOINED, *upgrades))
