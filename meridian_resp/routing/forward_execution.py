@@ -263,6 +263,8 @@ class ForwardExecution:
         )
         self.received: dict[Peer, deque[ForwardedRequest]] = {}
         self.running: dict[ProxySession, _LaneKey] = {}
+        #: New cancellations. They also stay in `received`, for requests that are still there.
+        self._cancels: list[tuple[Peer, ForwardedRequest]] = []
         self._lanes: dict[_LaneKey, _Lane] = {}
         #: Lanes without a running request.
         self._held: dict[_LaneKey, _Lane] = {}
@@ -279,6 +281,9 @@ class ForwardExecution:
 
     def receive(self, peer: Peer, requests: list[ForwardedRequest]) -> None:
         self.received.setdefault(peer, deque()).extend(requests)
+        for request in requests:
+            if request.refusal is not None and request.kind is Kind.CANCEL:
+                self._cancels.append((peer, request))
 
     def refuse_received(self) -> None:
         """Refuses the requests that have not started, because this node is stopping."""
@@ -297,11 +302,15 @@ class ForwardExecution:
     @property
     def has_work(self) -> bool:
         """Whether `run` can do something."""
-        return self._is_held_due or bool(self.received and any(map(_has_room, self.received)))
+        if self._is_held_due or self._cancels:
+            return True
+        return bool(self.received and any(map(_has_room, self.received)))
 
     def run(self) -> None:
         """Executes requests until the time of the tick has passed."""
         monotonic = self._context.server.monotonic
+        while self._cancels:  # first, or another node's later push would serve a cancelled pop
+            self.cancel(*self._cancels.pop())
         if self._is_held_due:
             self._advance_held(monotonic() + _TURN_MAX_S)
         for peer, requests in list(self.received.items()):

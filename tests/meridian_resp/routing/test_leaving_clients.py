@@ -150,3 +150,27 @@ async def test_a_pop_that_is_queued_at_the_leader_ends_with_its_client(
     await trio.sleep(0.1)
     await servers.ask(1, f"RPUSH {A} job")
     assert await servers.ask(4, f"LRANGE {A} 0 -1") == ["job"]
+
+
+@pytest.mark.parametrize(
+    "ending",
+    ["CLIENT KILL ID {}", "CLIENT UNBLOCK {}", "ACL DELUSER alice", "ACL SETUSER alice -blpop"],
+)
+async def test_a_busy_leader_cancels_a_pop_before_it_runs_a_later_push(
+    servers: JoinedServers, autojump_clock: Clock, ending: str
+) -> None:
+    worker, producer = servers.connect(3), servers.connect(2)
+    await worker.ask("ACL SETUSER alice on >a +@all ~*", "AUTH alice a")
+    identifier = await worker.ask("CLIENT ID")
+    worker.send(f"BLPOP {A} 0")
+    await trio.sleep(0.1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(servers.pause, 1, 0.2)
+        await trio.sleep(0.01)
+        producer.send(f"EXISTS {A}")  # the leader serves the producer's node first
+        await trio.sleep(0.01)
+        assert await servers.ask(3, ending.format(identifier)) in (1, "OK")
+        await trio.sleep(0.01)
+        producer.send(f"RPUSH {A} job")
+    assert await producer.replies(2) == [0, 1]
+    assert await servers.ask(1, f"LRANGE {A} 0 -1") == ["job"]
