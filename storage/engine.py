@@ -265,7 +265,10 @@ class Engine:
                 self._table_set.append, log_edit(self.store.log_state(self.store.seals))
             )
         except Exception as error:
-            logger.error("the end of the log could not be made durable: %s", error)
+            if self.synced_offset < self.appended_offset:
+                logger.error("the end of the log could not be made durable: %s", error)
+            else:
+                logger.warning("the log is fsynced, but the manifest was not updated: %s", error)
         self.store.close()
         self._table_set.close()
         if self._lock is not None:

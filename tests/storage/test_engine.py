@@ -180,6 +180,17 @@ async def test_full_disk_refuses_writes_and_recovers(
         assert number + 1 == len(versions(engine))
 
 
+async def test_a_stop_with_a_full_disk_does_not_report_a_failed_fsync(
+    autojump_clock: trio.testing.MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    files = CrashableFileSystem()
+    async with running(files) as engine:
+        put(engine, 0)
+        await trio.testing.wait_all_tasks_blocked()
+        files.capacity = sum(files.size(name) for name in files.names())
+    assert caplog.messages[-1].startswith("the log is fsynced, but the manifest")
+
+
 async def test_failed_append_is_undone_and_probed(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
