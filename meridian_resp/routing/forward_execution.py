@@ -87,7 +87,8 @@ NOT_READY: Final = "NOQUORUM the leader is still waiting for a majority; nothing
 NEEDS_LEADER: Final = "NOQUORUM the read is too long for a replica"
 MALFORMED: Final = "ERR The forwarded request is malformed"
 TRANSFER_ENDED: Final = (
-    "TRYAGAIN No key was deleted, because the partition has changed. The target may have copies"
+    "TRYAGAIN No key was deleted, because the partition has changed or its leader is stopping."
+    " The target may have copies"
 )
 #: Makes WAIT ask again. No client gets this text.
 _TOO_FEW_COPIES: Final = "TRYAGAIN The voters of the partition have changed"
@@ -268,6 +269,8 @@ class ForwardExecution:
         self._lanes: dict[_LaneKey, _Lane] = {}
         #: Lanes without a running request.
         self._held: dict[_LaneKey, _Lane] = {}
+        #: Lanes of a stopping node that have refused a request, and so refuse all later ones.
+        self._refusing: set[_LaneKey] = set()
         self._is_held_due = False
         self._report_at = 0.0
         self._proxy = self._new_proxy()
@@ -397,6 +400,9 @@ class ForwardExecution:
             null = encode(NULL_ARRAY, request.protocol)
             reply = error(request.refusal) if request.refusal else null
             peer.replies.append(ForwardedReply(request.number, reply))
+            return True
+        if self._refusing and (peer, request.client, request.slot) in self._refusing:
+            peer.replies.append(ForwardedReply(request.number, b"", Status.NOT_LEADER))
             return True
         partition = self._replicas.by_slot[request.slot]
         if (
@@ -603,13 +609,22 @@ class ForwardExecution:
     def restart_orphans(self) -> None:
         """Stops the long requests whose partitions were closed."""
         for proxy in list(self.running):
-            if proxy.partition is None or not proxy.partition.is_closed:
-                continue
-            if proxy.must_finish and proxy.last_command == "migrate":  # it may have sent keys
-                self._answer(proxy, error(TRANSFER_ENDED))
-                self._retire(proxy)
-            else:
-                self._restart(proxy)
+            if proxy.partition is not None and proxy.partition.is_closed:
+                self._interrupt(proxy)
+
+    def refuse_long(self) -> None:
+        """Refuses the long requests, because a stopping node runs no slices and no tasks."""
+        for proxy, key in list(self.running.items()):
+            if not (proxy.is_blocked or proxy.replies.ready):
+                self._refusing.add(key)
+                self._interrupt(proxy)
+
+    def _interrupt(self, proxy: ProxySession) -> None:
+        if proxy.must_finish and proxy.last_command == "migrate":  # it may have sent keys
+            self._answer(proxy, error(TRANSFER_ENDED))
+            self._retire(proxy)
+        else:
+            self._restart(proxy)
 
     def forget_peer(self, peer: Peer) -> None:
         """Drops the requests of a connection that has ended."""

@@ -168,7 +168,7 @@ class Forwarding:
         #: Clients whose next command waits for a full partition, in order of arrival.
         self._without_room: dict[Session, None] = {}
         self.must_retry = False
-        self._is_stopping = self._is_leaving = False
+        self._is_stopping = self._is_leaving = self._is_stopped = False
         self._last_number = 0
         self._answered = self._retried = self._unreachable = self._lost = 0
 
@@ -248,6 +248,8 @@ class Forwarding:
                     elif route == request.refused_on:
                         return
             if route is None or route == request.refused_on:
+                if self._is_stopped:
+                    raise CommandError(STOPPING)
                 route = None
                 self._routing.expect_leader(message.slot, now)
             if now - request.since >= self._settings.cluster_forward_timeout_ms / 1000:
@@ -515,6 +517,7 @@ class Forwarding:
     def stop(self) -> None:
         """Ends the requests that could wait for long, because this server is stopping."""
         self.stop_blocking()
+        self._is_stopped = True
         for request in list(self._parked.values()):
             self._end_parked(request, error(STOPPING))
 

@@ -480,7 +480,7 @@ class Reactor:
     async def drain(self) -> None:
         """Stops executing the commands of clients; returns when all replies are sent.
 
-        Forwarded requests still run until the last client is closed.
+        Forwarded requests still run until the last client is closed, except for long ones.
 
         Must be called after `run` was cancelled. If this is cancelled, `close_all` closes the
         rest. Raises StorageError if replies wait for an fsync that fails.
@@ -506,6 +506,7 @@ class Reactor:
             if self._cluster is not None:
                 events = self._serve_nodes(self._cluster, events)
                 self._long_commands.complete_ended(self._turns)
+                self._cluster.execution.refuse_long()
             for number, event in events:
                 ready = by_number.get(number)
                 if ready is None:

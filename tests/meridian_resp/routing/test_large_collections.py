@@ -15,6 +15,7 @@ from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.routing.forwarding import STOPPING
 from storage.keys import SYSTEM_PREFIX, owner_of, slot_of
 from tests.harness import collection_model as model
 from tests.harness.effort import effort
@@ -54,6 +55,39 @@ async def test_old_elements_do_not_return_on_replicas_that_have_not_compacted(
     assert await servers.ask(4, f"SADD {OLD} {' '.join(NAMES[60:])}") == 40
     servers.kill(1)
     assert sorted(await servers.ask(4, f"SMEMBERS {OLD}")) == NAMES[60:]
+
+
+@pytest.mark.parametrize("stopping", [(1, 2), (1,)])
+async def test_a_forwarded_request_that_needs_a_load_does_not_delay_a_stop(
+    autojump_clock: Clock, stopping: tuple[int, ...]
+) -> None:
+    async with joined(2, replicas=1) as servers:
+        await servers.ask(1, f"SADD {OLD} {' '.join(NAMES)}")
+        await servers.stop(1)
+        await servers.start(1)
+        await servers.settle()
+        lazy = servers.connect(1)  # keeps the leader from ending while it has replies
+        lazy.socket.connection.buffer_bytes = 100
+        lazy.send(f"ECHO {'v' * 1000}")
+        servers.held.add((2, 1))
+        client = servers.connect(2)
+        client.send(f"SUNIONSTORE {NEW} {OLD}", f"SADD {OLD} later")
+        await trio.sleep(0.1)
+        async with trio.open_nursery() as nursery:
+            for number in stopping:
+                nursery.start_soon(servers.stop, number)
+            await trio.sleep(0.5)
+            servers.heal()
+            await trio.sleep(0.5)
+            replies = await client.take()
+            lazy.socket.reset()
+        for number in stopping:
+            await servers.start(number)
+        if 2 in stopping:
+            assert replies == [STOPPING] * 2
+            assert await servers.ask(2, f"SCARD {OLD}") == 100
+        else:
+            assert await client.replies(2) == [100, 1]
 
 
 async def test_a_replica_answers_at_one_with_and_without_a_leader(
