@@ -264,8 +264,8 @@ class ForwardExecution:
         )
         self.received: dict[Peer, deque[ForwardedRequest]] = {}
         self.running: dict[ProxySession, _LaneKey] = {}
-        #: New cancellations. They also stay in `received`, for requests that are still there.
-        self._cancels: list[tuple[Peer, ForwardedRequest]] = []
+        #: New cancellations, by peer and number. They also stay in `received`.
+        self._cancels: dict[Peer, dict[int, ForwardedRequest]] = {}
         self._lanes: dict[_LaneKey, _Lane] = {}
         #: Lanes without a running request.
         self._held: dict[_LaneKey, _Lane] = {}
@@ -286,10 +286,15 @@ class ForwardExecution:
         self.received.setdefault(peer, deque()).extend(requests)
         for request in requests:
             if request.refusal is not None and request.kind is Kind.CANCEL:
-                self._cancels.append((peer, request))
+                self._cancels.setdefault(peer, {})[request.number] = request
 
-    def refuse_received(self) -> None:
-        """Refuses the requests that have not started, because this node is stopping."""
+    def refuse_unfinished(self) -> None:
+        """Refuses long requests and those that have not started. No `run` may follow."""
+        self.refuse_long()
+        while self._held:
+            key, lane = self._held.popitem()
+            del self._lanes[key]
+            self.receive(key[0], [request for request, _ in lane.requests])
         while self.received:
             peer, requests = self.received.popitem()
             peer.replies += [
@@ -312,8 +317,8 @@ class ForwardExecution:
     def run(self) -> None:
         """Executes requests until the time of the tick has passed."""
         monotonic = self._context.server.monotonic
-        while self._cancels:  # first, or another node's later push would serve a cancelled pop
-            self.cancel(*self._cancels.pop())
+        while self._cancels:
+            self._cancel_early(*self._cancels.popitem())
         if self._is_held_due:
             self._advance_held(monotonic() + _TURN_MAX_S)
         for peer, requests in list(self.received.items()):
@@ -326,6 +331,17 @@ class ForwardExecution:
                     break
             if not requests:
                 del self.received[peer]
+
+    def _cancel_early(self, peer: Peer, cancels: dict[int, ForwardedRequest]) -> None:
+        """Applies cancellations out of turn, so that no later push of another node overtakes them.
+
+        A request that has not started is still tried once, unless it is cancelled with an error.
+        """
+        for cancel in cancels.values():
+            self.cancel(peer, cancel)
+        for request in self.received.get(peer, ()):
+            if request.number in cancels and (refusal := cancels[request.number].refusal):
+                request.refusal = refusal
 
     def _take(self, peer: Peer, request: ForwardedRequest) -> None:
         key = peer, request.client, request.slot

@@ -245,7 +245,7 @@ class Forwarding:
                     if self._has_waited_enough(request, now):
                         message = request.message = replace(message, count=LAST_RESORT)
                         request.refused_on = None
-                    elif route == request.refused_on:
+                    elif route == request.refused_on and not self._is_stopped:
                         return
             if route is None or route == request.refused_on:
                 if self._is_stopped:

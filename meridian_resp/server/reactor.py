@@ -531,15 +531,17 @@ class Reactor:
         Such a reply may have the only copy of a popped element. This is the last step of `drain`.
         """
         cluster = self._cluster
-        while cluster is not None and any(
-            peer.has_unsent_replies(self._io.unsent_bytes(peer.link.number))
-            for peer in cluster.connections.by_node.values()
-        ):
-            await trio.sleep(0.01)  # the socket buffers drain without an event
+        while cluster is not None:
             self.begin_tick()
             cluster.begin_tick(self._io.poll())
-            cluster.execution.refuse_received()
+            cluster.execution.refuse_unfinished()
             self.end_tick()
+            if not any(
+                peer.has_unsent_replies(self._io.unsent_bytes(peer.link.number))
+                for peer in cluster.connections.by_node.values()
+            ):
+                return
+            await trio.sleep(0.01)  # the socket buffers drain without an event
 
     def _close_unless_lagging(self, sessions: Iterable[Session]) -> list[Session]:
         """Returns the Redis replicas that have yet to acknowledge writes, and closes the others.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from random import Random
 from typing import Any
 
@@ -14,12 +15,12 @@ from cluster.raft import Role
 from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import Database
-from meridian_resp.keyspace.jobs import Steps
+from meridian_resp.keyspace.jobs import Job, Steps
 from meridian_resp.routing.forwarding import STOPPING
 from storage.keys import SYSTEM_PREFIX, owner_of, slot_of
 from tests.harness import collection_model as model
 from tests.harness.effort import effort
-from tests.harness.joined_servers import KEYS, JoinedServer, JoinedServers, joined
+from tests.harness.joined_servers import KEYS, Client, JoinedServer, JoinedServers, joined
 
 #: Server 1 leads their slot.
 OLD, NEW = f"{{{KEYS[1]}}}old", f"{{{KEYS[1]}}}new"
@@ -57,37 +58,69 @@ async def test_old_elements_do_not_return_on_replicas_that_have_not_compacted(
     assert sorted(await servers.ask(4, f"SMEMBERS {OLD}")) == NAMES[60:]
 
 
-@pytest.mark.parametrize("stopping", [(1, 2), (1,)])
-async def test_a_forwarded_request_that_needs_a_load_does_not_delay_a_stop(
-    autojump_clock: Clock, stopping: tuple[int, ...]
-) -> None:
+@pytest.fixture
+async def cold_pair() -> AsyncIterator[JoinedServers]:
+    """Server 1 has the only copy of the set `OLD`, and has not loaded it."""
     async with joined(2, replicas=1) as servers:
         await servers.ask(1, f"SADD {OLD} {' '.join(NAMES)}")
         await servers.stop(1)
         await servers.start(1)
         await servers.settle()
-        lazy = servers.connect(1)  # keeps the leader from ending while it has replies
-        lazy.socket.connection.buffer_bytes = 100
-        lazy.send(f"ECHO {'v' * 1000}")
-        servers.held.add((2, 1))
-        client = servers.connect(2)
+        yield servers
+
+
+def connect_without_reading(servers: JoinedServers) -> Client:
+    """Returns a client that keeps server 1 from ending until it is reset."""
+    client = servers.connect(1)
+    client.socket.connection.buffer_bytes = 100
+    client.send(f"ECHO {'v' * 1000}")
+    return client
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [[f"SUNIONSTORE {NEW} {OLD}", f"SADD {OLD} later"], [f"CONSISTENCY ONE SMEMBERS {OLD}"]],
+)
+async def test_a_forwarded_request_that_needs_a_load_does_not_delay_a_joint_stop(
+    cold_pair: JoinedServers, autojump_clock: Clock, commands: list[str]
+) -> None:
+    servers, client = cold_pair, cold_pair.connect(2)
+    unread = connect_without_reading(servers)
+    servers.held.add((2, 1))
+    client.send(*commands)
+    await trio.sleep(0.1)
+    async with trio.open_nursery() as nursery:
+        for number in (1, 2):
+            nursery.start_soon(servers.stop, number)
+        await trio.sleep(0.5)
+        servers.heal()
+        await trio.sleep(0.5)
+        assert await client.take() == [STOPPING] * len(commands)
+        unread.socket.reset()
+    await servers.start(1)
+    assert await servers.ask(1, f"SCARD {OLD}") == 100
+
+
+@pytest.mark.parametrize("has_client", [False, True])
+async def test_a_request_that_loads_on_a_stopping_leader_runs_once_after_the_restart(
+    cold_pair: JoinedServers,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    has_client: bool,
+) -> None:
+    servers, client = cold_pair, cold_pair.connect(2)
+    unread = connect_without_reading(servers) if has_client else None
+    with monkeypatch.context() as patch:
+        patch.setattr(Job, "is_ahead", True)  # the load makes no progress
         client.send(f"SUNIONSTORE {NEW} {OLD}", f"SADD {OLD} later")
         await trio.sleep(0.1)
         async with trio.open_nursery() as nursery:
-            for number in stopping:
-                nursery.start_soon(servers.stop, number)
-            await trio.sleep(0.5)
-            servers.heal()
-            await trio.sleep(0.5)
-            replies = await client.take()
-            lazy.socket.reset()
-        for number in stopping:
-            await servers.start(number)
-        if 2 in stopping:
-            assert replies == [STOPPING] * 2
-            assert await servers.ask(2, f"SCARD {OLD}") == 100
-        else:
-            assert await client.replies(2) == [100, 1]
+            nursery.start_soon(servers.stop, 1)
+            await trio.sleep(1)
+            if unread is not None:
+                unread.socket.reset()
+    await servers.start(1)
+    assert await client.replies(2) == [100, 1]
 
 
 async def test_a_replica_answers_at_one_with_and_without_a_leader(

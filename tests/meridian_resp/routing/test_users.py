@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 
 import pytest
+import trio
 from msgspec.structs import replace
 from trio.abc import Clock
 
@@ -126,3 +127,19 @@ async def test_the_default_user_cannot_be_restricted_beside_an_open_gossip_port(
         for rule in ("off", ">a", "-flushall"):
             assert "cluster-secret" in await servers.ask(1, f"ACL SETUSER default {rule}")
         assert await servers.ask(1, "ACL LIST") == ["user default on nopass ~* &* +@all"]
+
+
+async def test_a_pop_that_is_queued_at_a_busy_leader_loses_its_permission(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    worker, producer = await log_in(servers, 3, "+@all ~*"), servers.connect(2)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(servers.pause, 1, 0.2)
+        await trio.sleep(0.01)
+        worker.send(f"BLPOP {A} 0")
+        await trio.sleep(0.01)
+        assert await servers.ask(3, "ACL SETUSER alice -blpop") == "OK"
+        producer.send(f"RPUSH {A} job")
+    assert await producer.read() == 1
+    assert (await worker.read())[:6] == "NOPERM"
+    assert await servers.ask(1, f"LLEN {A}") == 1
