@@ -18,11 +18,11 @@ from __future__ import annotations
 import hashlib
 import logging
 from contextlib import suppress
-from importlib import import_module
 from importlib.resources import files
 from typing import Any, Final, NoReturn, Protocol
 
 import attrs
+from lupa import lua51
 
 from meridian_resp import REDIS_VERSION
 from meridian_resp.protocol.replies import OK
@@ -154,9 +154,7 @@ class Interpreter:
         self.is_exhausted = False
         #: The error with which the hook has ended a script. `is_exhausted` is then set too.
         self._stop_reason: bytes | None = None
-        # Loaded with the first script, because many nodes run none.
-        self._lupa = import_module("lupa.lua51")
-        self._lua = self._lupa.LuaRuntime(
+        self._lua = lua51.LuaRuntime(
             encoding=None,
             register_eval=False,
             register_builtins=False,
@@ -233,7 +231,7 @@ class Interpreter:
         self._make_room(2 * len(source))
         try:
             result = self._compile(without_tail_calls(source))
-        except self._lupa.LuaMemoryError:
+        except lua51.LuaMemoryError:
             result, self.is_exhausted = None, True
         self.check_kept_memory()
         if self.is_exhausted:
@@ -249,10 +247,10 @@ class Interpreter:
         try:
             result = self._load_library(without_tail_calls(source))
             self._require_room()
-        except (self._lupa.LuaMemoryError, Raised):
+        except (lua51.LuaMemoryError, Raised):
             self.is_exhausted = True
             raise Failure(OUT_OF_MEMORY) from None
-        except self._lupa.LuaError:
+        except lua51.LuaError:
             # The timeout hook has fired in the sandbox's code instead of the library's code.
             self.is_exhausted = True
             raise Failure(LOAD_TIMEOUT) from None
@@ -290,10 +288,10 @@ class Interpreter:
             else:
                 keys, arguments = map(self._lua.table_from, (words[:key_count], words[key_count:]))
                 result = self._run(function, protocol, keys, arguments)
-        except self._lupa.LuaMemoryError:
+        except lua51.LuaMemoryError:
             self.is_exhausted = True
             raise Failure(OUT_OF_MEMORY) from None
-        except self._lupa.LuaError as failure:
+        except lua51.LuaError as failure:
             # The script was ended after its last line, while its result was converted.
             text = self._stop_reason or b"ERR " + str(failure).encode("utf-8", "surrogateescape")
             raise Failure(text) from None
@@ -312,7 +310,7 @@ class Interpreter:
         self._lua.set_max_memory(0)
         # The traceback of the shared exception refers to the runtime. Lupa keeps that exception
         # until one is not caught in Lua.
-        with suppress(Raised, self._lupa.LuaError):
+        with suppress(Raised, lua51.LuaError):
             self._lua.execute(b"local call = ... call()", self._call, name=_CHUNK_NAME)
         self._raised.__traceback__ = None
         self._lua.gccollect()

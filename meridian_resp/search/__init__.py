@@ -1,8 +1,5 @@
 """Secondary indexes over hashes and JSON documents, with the FT commands; see docs/search.md.
 
-A server without indexes imports only `arguments`, `commands`, `configuration`, `definitions` and
-`service`.
-
 | module | content |
 | --- | --- |
 | `schema`, `records`, `table` | a definition; the indexed values of a key; all records by term |

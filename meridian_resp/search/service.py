@@ -1,4 +1,4 @@
-"""Connects indexes with a node. It does and imports nothing until there is an index."""
+"""Connects indexes with a node. It does nothing until there is an index."""
 
 from __future__ import annotations
 
@@ -11,17 +11,16 @@ from cluster.metadata.libraries import INDEX_PREFIX, INDEXES_PROTOCOL
 from meridian_resp.errors import CommandError
 from meridian_resp.scripting.library_store import LibraryStore, Subject
 from meridian_resp.search.definitions import check_joined, check_sizes, decode_stored
+from meridian_resp.search.indexes import Indexes
+from meridian_resp.search.operations import Operations
+from meridian_resp.search.schema import parse_schema
 
 if TYPE_CHECKING:
-    from meridian_resp.search.indexes import Indexes
-    from meridian_resp.search.operations import Operations
     from meridian_resp.session.context import AskPartitions, Context
     from meridian_resp.session.outcomes import Outcome
 
 
 def _protocol_of(source: bytes) -> int:
-    from meridian_resp.search.schema import parse_schema
-
     try:
         return parse_schema(decode_stored(source).arguments).protocol
     except CommandError:  # no version can use it
@@ -93,9 +92,6 @@ class Search:
 
     def _load(self) -> tuple[Indexes, Operations]:
         if self._parts is None:
-            from meridian_resp.search.indexes import Indexes
-            from meridian_resp.search.operations import Operations
-
             indexes = Indexes(self._context, self.store.sources, self._schedule)
             self._parts = indexes, Operations(self._context, self.store, indexes, self._ask)
         return self._parts

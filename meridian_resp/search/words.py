@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from functools import cache, lru_cache
 from typing import Any, Final
 
+import Stemmer
+
 from meridian_resp.search.arguments import unsupported
 
 STOP_WORDS: Final = frozenset(
@@ -76,8 +78,6 @@ def _with_stem(word: bytes, language: str) -> tuple[bytes, bytes]:
 
 def check_language(given: str) -> str:
     """Returns the name of a language in lower case. Raises CommandError."""
-    import Stemmer
-
     if given.lower() not in Stemmer.algorithms():
         raise unsupported(f"The language {given.lower()}")
     return given.lower()
@@ -85,6 +85,4 @@ def check_language(given: str) -> str:
 
 @cache
 def _stemmer(language: str) -> Any:
-    import Stemmer
-
     return Stemmer.Stemmer(language, 0)

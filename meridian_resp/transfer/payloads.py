@@ -9,9 +9,11 @@ import enum
 import math
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from functools import cache, partial
+from functools import partial
 from itertools import islice
-from typing import Final, cast
+from typing import Final
+
+import crcmod
 
 from meridian_resp.errors import CommandError, value_too_long
 from meridian_resp.keyspace.collection import Collection
@@ -62,6 +64,8 @@ _MEMORY_PER_BYTE_MAX: Final = 100
 _FOOTER: Final = struct.Struct("<HQ")
 _SCORE: Final = struct.Struct("<d")
 _CHECKSUM_SLICE_BYTES: Final = 256 << 10
+#: Continues a CRC with the Jones polynomial.
+crc64: Final[Callable[[bytes, int], int]] = crcmod.mkCrcFun(0x1_AD93_D235_94C9_35A9, 0)
 #: Items decoded in one slice. The number is even, so that pairs stay together.
 _SLICE_ITEMS: Final = 300
 _SLICE_BYTES: Final = 16 << 10
@@ -386,13 +390,5 @@ def _checksum(data: bytes, end: int) -> Steps[int]:
     for start in range(0, end, _CHECKSUM_SLICE_BYTES):
         if start:
             yield
-        checksum = crc64()(data[start : min(end, start + _CHECKSUM_SLICE_BYTES)], checksum)
+        checksum = crc64(data[start : min(end, start + _CHECKSUM_SLICE_BYTES)], checksum)
     return checksum
-
-
-@cache
-def crc64() -> Callable[[bytes, int], int]:
-    """Returns the function that continues a CRC with the Jones polynomial."""
-    import crcmod  # most servers never need it
-
-    return cast("Callable[[bytes, int], int]", crcmod.mkCrcFun(0x1_AD93_D235_94C9_35A9, 0))

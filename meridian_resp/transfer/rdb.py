@@ -187,7 +187,7 @@ class RdbReader:
 
     def _read_end(self) -> None:
         if self._version >= _FIRST_VERSION_WITH_CHECKSUM:
-            expected = crc64()(self._buffer[: self._at], self._checksum)
+            expected = crc64(self._buffer[: self._at], self._checksum)
             stored = int.from_bytes(self._take(8), "little")
             self.has_checksum = stored != 0
             if self.has_checksum and stored != expected:
@@ -240,7 +240,7 @@ class RdbReader:
             return Key(database, name, expire_at_ms, b"", problem)
         pieces.append(self._buffer[max(start - self._start, 0) : self._at])
         data = b"".join([rdb_type.to_bytes(1), *pieces, self._version.to_bytes(2, "little")])
-        return Key(database, name, expire_at_ms, data + crc64()(data, 0).to_bytes(8, "little"))
+        return Key(database, name, expire_at_ms, data + crc64(data, 0).to_bytes(8, "little"))
 
     def _skip_value(self, rdb_type: int) -> str:
         """Moves to the end of a value; returns the reason if no server could restore it."""
@@ -383,7 +383,7 @@ class RdbReader:
     def _fill(self, length: int) -> None:
         """Drops the bytes that were read, and reads until at least `length` are available."""
         done, start = self._buffer[: self._at], self._value_start
-        self._checksum = crc64()(done, self._checksum)
+        self._checksum = crc64(done, self._checksum)
         if start is not None and self.offset - start <= self._payload_bytes_max:
             self._pieces.append(done[max(start - self._start, 0) :])
         data = self._file.read(max(length, _READ_BYTES))
@@ -441,9 +441,9 @@ class RdbWriter:
         self._write(_Opcode.END.to_bytes(1))
         file.seek(0)
         file.write(header)
-        checksum, found = crc64()(header, 0), 0
+        checksum, found = crc64(header, 0), 0
         while data := file.read(_READ_BYTES):
-            checksum, found = crc64()(data, checksum), crc32c(data, found)
+            checksum, found = crc64(data, checksum), crc32c(data, found)
         if found != self._written:
             raise RdbError("the disk has returned other bytes than were written")
         file.write(checksum.to_bytes(8, "little"))
@@ -453,7 +453,7 @@ class RdbWriter:
         self._written = crc32c(data, self._written)
 
     def _body(self, payload: bytes) -> memoryview:
-        checksum = crc64()(payload[:-8], 0).to_bytes(8, "little")
+        checksum = crc64(payload[:-8], 0).to_bytes(8, "little")
         if len(payload) < _FOOTER_BYTES or payload[-8:] != checksum:
             raise RdbError("the server has sent a payload with a wrong checksum")
         self.version = max(self.version, int.from_bytes(payload[-_FOOTER_BYTES:-8], "little"))

@@ -96,11 +96,11 @@ class RdbFile:
 
     def pieces(self) -> Iterator[bytes]:
         """Yields the file, one piece in each slice. A piece may be empty."""
-        header, update = self._header(), crc64()
-        checksum, length = update(header, 0), len(header) + _CHECKSUM_BYTES
+        header = self._header()
+        checksum, length = crc64(header, 0), len(header) + _CHECKSUM_BYTES
         yield header
         for piece in _joined(self._body()):
-            checksum, length = update(piece, checksum), length + len(piece)
+            checksum, length = crc64(piece, checksum), length + len(piece)
             yield piece
         assert length == self.length, "the tables are immutable"
         yield checksum.to_bytes(_CHECKSUM_BYTES, "little")

@@ -53,6 +53,17 @@ def test_a_replica_without_a_free_descriptor_keeps_running(tmp_path: Path) -> No
         assert client.ask("PING") == b"+PONG"
 
 
+def test_scripts_indexes_and_dumps_need_no_free_descriptor(tmp_path: Path) -> None:
+    """A node also loads them for its peers, where a failed import would end the process."""
+    with running(tmp_path) as server, server.connect() as client:
+        assert client.ask("HSET key title running") == b":1"
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, (0, hard))
+        assert client.ask("EVAL return(7) 0") == b":7"
+        assert client.ask("FT.CREATE i LANGUAGE english SCHEMA title TEXT") == b"+OK"
+        assert b"running" in client.ask("DUMP key")
+
+
 def _fill(server: ServerProcess, connections: ExitStack, count: int) -> None:
     """Checks that exactly this number of further clients is accepted."""
     for _ in range(count):

@@ -36,7 +36,7 @@ TIMEOUT = "replica-promotion-timeout"
 
 def rdb_file(*records: bytes) -> bytes:
     data = b"".join([b"REDIS0010", *records, b"\xff"])
-    return data + crc64()(data, 0).to_bytes(8, "little")
+    return data + crc64(data, 0).to_bytes(8, "little")
 
 
 def string(key: bytes) -> bytes:

@@ -335,15 +335,13 @@ def test_work_and_results_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.process
-def test_a_server_without_indexes_imports_little() -> None:
+def test_a_server_does_not_import_numpy_at_its_start() -> None:
     program = (
         "import sys, meridian_resp.app, meridian_resp.server.command_table as table;"
         "table.build_table();"
-        "print(*[m for m in sorted(sys.modules) if '.search.' in m or m in ('numpy', 'Stemmer')])"
+        "print('numpy' in sys.modules)"
     )
-    imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    modules = [name.split(".")[-1] for name in imported]
-    assert modules == ["arguments", "commands", "configuration", "definitions", "service"]
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"
 
 
 def test_steady_writes_do_not_starve_the_first_scan() -> None:

@@ -80,7 +80,7 @@ def test_the_limit_of_values_applies(body: bytes) -> None:
 def test_newer_versions() -> None:
     def read_version(body: bytes, version: int):
         data = body + version.to_bytes(2, "little")
-        reader = PayloadReader(data + payloads.crc64()(data, 0).to_bytes(8, "little"), 1000)
+        reader = PayloadReader(data + payloads.crc64(data, 0).to_bytes(8, "little"), 1000)
         return finish(reader.read_collection())
 
     for version in (11, 14, payloads.VALKEY_VERSION):

@@ -20,7 +20,7 @@ LAST = b"\0\x04last\x01v"
 
 def file_of(*records: bytes, header: bytes = b"REDIS0014") -> bytes:
     data = b"".join([header, *records, b"\xff"])
-    return data + crc64()(data, 0).to_bytes(8, "little")
+    return data + crc64(data, 0).to_bytes(8, "little")
 
 
 def read(data: bytes, payload_bytes_max: int = 1000) -> list:
