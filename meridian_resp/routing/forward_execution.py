@@ -34,6 +34,7 @@ from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, OK, encode, error
 from meridian_resp.routing.messages import (
     ANY_TERM,
+    CLIENT_LEFT,
     LAST_RESORT,
     LEADER_WAIT_SHARE,
     ForwardedReply,
@@ -335,7 +336,7 @@ class ForwardExecution:
     def _cancel_early(self, peer: Peer, cancels: dict[int, ForwardedRequest]) -> None:
         """Applies cancellations out of turn, so that no later push of another node overtakes them.
 
-        A request that has not started is still tried once, unless it is cancelled with an error.
+        A request that is still in `received` is tried once, unless it is cancelled with an error.
         """
         for cancel in cancels.values():
             self.cancel(peer, cancel)
@@ -620,7 +621,8 @@ class ForwardExecution:
             if proxy.backlog:
                 self._restart(proxy)
             else:
-                self._context.server.unblock(proxy, cancel.refusal or None)
+                refusal = None if cancel.refusal in ("", CLIENT_LEFT) else cancel.refusal
+                self._context.server.unblock(proxy, refusal)
 
     def restart_orphans(self) -> None:
         """Stops the long requests whose partitions were closed."""

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, error
 from meridian_resp.routing.messages import (
+    CLIENT_LEFT,
     LAST_RESORT,
     LEADER_WAIT_SHARE,
     ForwardedRequest,
@@ -356,7 +357,9 @@ class Forwarding:
         request = self._blocking.pop(session, None)
         if request is None:
             return False
-        if not (refusal or session.is_closing):
+        if session.is_gone:
+            refusal = CLIENT_LEFT
+        elif not (refusal or session.is_closing):
             # A message that is still queued must get no refusal, so that the leader tries it once.
             request.message = replace(request.message)
         request.message.refusal = refusal

@@ -174,3 +174,26 @@ async def test_a_busy_leader_cancels_a_pop_before_it_runs_a_later_push(
         producer.send(f"RPUSH {A} job")
     assert await producer.replies(2) == [0, 1]
     assert await servers.ask(1, f"LRANGE {A} 0 -1") == ["job"]
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+async def test_a_busy_leader_pops_nothing_for_a_client_that_was_reset(
+    servers: JoinedServers, autojump_clock: Clock, is_queued: bool
+) -> None:
+    worker, producer = servers.connect(3), servers.connect(2)
+    async with trio.open_nursery() as nursery:
+        if not is_queued:
+            worker.send(f"BLPOP {A} 0")
+            await trio.sleep(0.1)
+        nursery.start_soon(servers.pause, 1, 0.2)
+        await trio.sleep(0.01)
+        if is_queued:
+            worker.send(f"BLPOP {A} 0")
+            await trio.sleep(0.01)
+        worker.socket.reset()
+        await trio.sleep(0.01)
+        producer.send(f"RPUSH {A} job")
+    assert await producer.read() == 1
+    assert await servers.ask(1, f"LRANGE {A} 0 -1") == ["job"]
+    for number in (1, 3):
+        assert "errorstat_" not in await servers.ask(number, "INFO errorstats")
