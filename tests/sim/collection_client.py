@@ -43,7 +43,8 @@ class CollectionClient:
         """Checks the replicas on a server, after all faults have ended."""
         for reads, allowed in self._expected.items():
             _, *replies = await ask(self._servers.connect(number), ("CONSISTENCY", "ONE"), *reads)
-            assert _in_order(reads, replies) in allowed, (number, reads, replies)
+            found = _in_order(reads, replies)
+            assert found in allowed, f"{reads} on {number} returned {found} instead of {allowed}"
 
     async def _change_pair(self, stop: trio.Event) -> None:
         random = self._random
@@ -74,7 +75,9 @@ class CollectionClient:
             if random.random() < 0.3:
                 replies = _in_order(reads, await self._ask(*reads))
                 for found, right in zip(replies, allowed[0], strict=True):
-                    assert found == right or isinstance(found, Error), (command, found, right)
+                    assert found == right or isinstance(found, Error), (
+                        f"a read after {command} returned {found} instead of {right}"
+                    )
 
     def _fill(self, text: str, first: str, second: str) -> Command:
         keys, number = {"A": first, "B": second}, self._random.randrange

@@ -101,7 +101,7 @@ def test_random_histories_find_a_planted_bug(
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match=r"not linearizable|returned .* instead of") as found:
-        for seed in range(55, 333, 3):  # the first of them finds the repeated write
+        for seed in range(55, 333, 3):
             run_seed(seed)
     print(*found.value.__notes__)
 
