@@ -169,7 +169,9 @@ class Forwarding:
         #: Clients whose next command waits for a full partition, in order of arrival.
         self._without_room: dict[Session, None] = {}
         self.must_retry = False
-        self._is_stopping = self._is_leaving = self._is_stopped = False
+        self._is_stopping = self._is_leaving = False
+        #: The last phase of a stop, in which no request waits for a leader.
+        self._is_draining = False
         self._last_number = 0
         self._answered = self._retried = self._unreachable = self._lost = 0
 
@@ -246,10 +248,10 @@ class Forwarding:
                     if self._has_waited_enough(request, now):
                         message = request.message = replace(message, count=LAST_RESORT)
                         request.refused_on = None
-                    elif route == request.refused_on and not self._is_stopped:
+                    elif route == request.refused_on and not self._is_draining:
                         return
             if route is None or route == request.refused_on:
-                if self._is_stopped:
+                if self._is_draining:
                     raise CommandError(STOPPING)
                 route = None
                 self._routing.expect_leader(message.slot, now)
@@ -520,7 +522,7 @@ class Forwarding:
     def stop(self) -> None:
         """Ends the requests that could wait for long, because this server is stopping."""
         self.stop_blocking()
-        self._is_stopped = True
+        self._is_draining = True
         for request in list(self._parked.values()):
             self._end_parked(request, error(STOPPING))
 

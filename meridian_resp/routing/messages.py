@@ -18,7 +18,8 @@ LAST_RESORT: Final = 1
 LEADER_WAIT_SHARE: Final = 0.6
 #: The protocol version that introduced `ForwardedRequest.user`.
 USERS_PROTOCOL: Final = 4
-#: Cancels the blocking request of a client that can get no reply. It does not count as an error.
+#: The refusal for a client that can get no reply. The leader neither tries the request nor counts
+#: an error.
 CLIENT_LEFT: Final = "ERR The client has left"
 
 Command = Annotated[list[bytes], msgspec.Meta(min_length=1)]

@@ -71,7 +71,7 @@ class Search:
             return 0
 
     def execute(self, name: str, arguments: list[bytes]) -> Outcome:
-        return self._load()[1].execute(name, arguments)
+        return self._ensure_parts()[1].execute(name, arguments)
 
     def replace(self, encoded: bytes) -> None:
         try:
@@ -88,9 +88,9 @@ class Search:
     def follow(self) -> None:
         """Must be called when the cluster map or the partitions change."""
         if self._parts is not None or self.count():
-            self._load()[0].follow()
+            self._ensure_parts()[0].follow()
 
-    def _load(self) -> tuple[Indexes, Operations]:
+    def _ensure_parts(self) -> tuple[Indexes, Operations]:
         if self._parts is None:
             indexes = Indexes(self._context, self.store.sources, self._schedule)
             self._parts = indexes, Operations(self._context, self.store, indexes, self._ask)
@@ -105,4 +105,4 @@ class Search:
         self._is_scheduled = False
         # On a writable replica, the running command decides whether expired fields are deleted.
         self._context.command = self._context.commands.originals["ft.search"], []
-        self._load()[0].work()
+        self._ensure_parts()[0].work()
