@@ -324,7 +324,7 @@ class Node:
         )
         self.primary: PrimaryLink = PrimaryLink(
             self.context, self.conditions, self.engine, replaying, self.redis_replicas,
-            self._take_memory_limit, self._wake_waiting,
+            self.dispatcher.blocked, self._take_memory_limit, self._wake_waiting,
         )  # fmt: skip
 
     def _follow_settings(self) -> None:

@@ -21,7 +21,7 @@ import trio
 
 from cluster.metadata.libraries import CODE_BYTES_MAX
 from meridian_resp.config.choices import AppendFsync
-from meridian_resp.errors import CommandError, append_failed
+from meridian_resp.errors import READ_ONLY_REPLICA, CommandError, append_failed
 from meridian_resp.keyspace.system_records import Position
 from meridian_resp.server.faults import report_fault
 from meridian_resp.server.replaying import CannotApply, Replaying
@@ -39,6 +39,7 @@ from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
     from meridian_resp.config.replica_parameters import Primary
+    from meridian_resp.server.blocked_clients import BlockedClients
     from meridian_resp.server.conditions import Conditions
     from meridian_resp.server.redis_replicas import RedisReplicas
     from meridian_resp.session.context import Context
@@ -119,6 +120,7 @@ class PrimaryLink:
         engine: Engine,
         replaying: Replaying,
         replicas: RedisReplicas,
+        blocked: BlockedClients,
         on_role_changed: Callable[[], None],
         wake_waiting: Callable[[], None],
     ) -> None:
@@ -129,6 +131,7 @@ class PrimaryLink:
         self._engine = engine
         self._replaying = replaying
         self._replicas = replicas
+        self._blocked = blocked
         #: A replica records the stream, for the other replicas after its promotion.
         self._history = replicas.history
         self._on_role_changed = on_role_changed
@@ -139,6 +142,7 @@ class PrimaryLink:
         self._take_role()
         for name in ("replica-read-only", "replica-serve-stale-data"):
             self._settings.on_change(name, self._tell_conditions)
+        self._settings.on_change("replica-read-only", self._refuse_blocked_writes)
 
     # --- PrimaryPort ---
 
@@ -242,13 +246,21 @@ class PrimaryLink:
         may_write = context.server.is_in_transaction or not self._settings.replica_read_only
         return not (may_write and Flag.WRITE in context.command[0].flags)
 
+    def _refuse_blocked_writes(self) -> None:
+        """A blocked command runs again without the check for a read-only replica."""
+        server = self._context.server
+        if self._link is not None and self._settings.replica_read_only:
+            for session in server.sessions():
+                if (command := self._blocked.find(session)) and Flag.WRITE in command[0].flags:
+                    server.unblock(session, READ_ONLY_REPLICA)
+
     def _set_state(self, link: _Link, state: LinkState) -> None:
         link.state = state
         self._tell_conditions()
 
     def _tell_conditions(self) -> None:
         state, settings = None if self._link is None else self._link.state, self._settings
-        # It stays set until a snapshot without blocked clients, because they may write much later.
+        # It stays set until a snapshot, because the slices of a long command may write later.
         self._numbered.takes_own_writes |= not settings.replica_read_only
         self._conditions.set_replica(
             is_replica=state is not None,
@@ -454,9 +466,7 @@ class PrimaryLink:
                 source.history, source.offset, reader.stream_database, reader.is_redis_8
             )
             await self._replaying.install(libraries, position, reader.indexes)
-            if settings.replica_read_only and not any(
-                session.is_blocked for session in self._context.server.sessions()
-            ):
+            if settings.replica_read_only:
                 self._numbered.takes_own_writes = False
             self._context.keyspace.state.had_unlogged_fields = False
         finally:

@@ -52,7 +52,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_EPOCH_MS: Final = 1
+#: Before every expiry time: `SET k v PXAT 1` is valid.
+_EPOCH_MS: Final = 0
 _POLL_S: Final = 0.02
 #: After this many loads for one command, the next one runs without serving clients in between.
 _LOADS_MAX: Final = 8

@@ -286,22 +286,6 @@ def test_a_replica_with_writes_of_its_own_asks_for_a_snapshot(scripted: Scripted
     assert scripted.accept() == [HISTORY, b"101"]
 
 
-def test_a_pop_that_was_blocked_during_a_snapshot_is_a_write_of_its_own(
-    scripted: Scripted,
-) -> None:
-    scripted.attach()
-    writable, popping = ["CONFIG", "SET", "replica-read-only"], scripted.client()
-    scripted.reader.do(*writable, "no")
-    popping.send("BLPOP", "jobs", 0)
-    wait_for(scripted.reader, "blocked_clients", "1", "clients")
-    scripted.reader.do(*writable, "yes")
-    scripted.accept()
-    scripted.send_file(rdb_file())
-    scripted.send("RPUSH jobs a b")
-    assert popping.read_reply().endswith(b"\r\na\r\n")
-    assert scripted.accept() == [b"?", b"-1"]
-
-
 def test_an_error_that_repeats_the_password_is_not_shown(scripted: Scripted) -> None:
     scripted.attach()
     scripted.reader.do("CONFIG", "SET", "masterauth", "hunter2")

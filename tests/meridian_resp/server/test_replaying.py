@@ -128,6 +128,32 @@ async def test_the_lifetime_of_a_restored_key_begins_now() -> None:
     assert replica.ask("PTTL moved") == b":5000\r\n"
 
 
+@pytest.mark.parametrize("at_ms", [1, 2])
+async def test_no_key_has_expired_for_the_commands_of_the_primary(at_ms: int) -> None:
+    replica = await with_old_data()
+    await replica.apply(f"SET early v PXAT {at_ms}")
+    assert replica.ask("GET early") == b"$-1\r\n"
+    await replica.apply("DEL early")
+    assert replica.ask("DBSIZE") == b":3\r\n"
+    await replica.apply("RPUSH early a")
+    assert replica.ask("LLEN early") == b":1\r\n"
+
+
+@pytest.mark.parametrize("pop", ["BLPOP jobs 0", "BLMOVE jobs expired LEFT LEFT 0"])
+async def test_a_blocked_client_cannot_write_after_the_replica_became_read_only(pop: str) -> None:
+    replica = await with_old_data()
+    worker, reader = replica.server.connect(), replica.server.connect()
+    await replica.apply("SET expired v PXAT 1000")
+    replica.ask("CONFIG SET replica-read-only no")
+    assert replica.server.ask(worker, pop) == b""
+    assert replica.server.ask(reader, "XREAD BLOCK 0 STREAMS events $") == b""
+    replica.ask("CONFIG SET replica-read-only yes")
+    await replica.apply("RPUSH jobs a", "XADD events 1-1 field value")
+    assert b"value" in replica.server.ask(reader, "PING")
+    assert replica.server.ask(worker, "PING").startswith(b"-READONLY")
+    assert replica.ask("LLEN jobs") == b":1\r\n"
+
+
 async def test_the_position_is_void_after_writes_of_a_build_that_does_not_know_it() -> None:
     older = Replica((await with_old_data()).server.files.process_clone())
     older.numbered.position = None
