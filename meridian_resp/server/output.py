@@ -239,14 +239,15 @@ class Output:
         """Returns whether more commands of a client may run, given its unsent replies."""
         if session.is_stopped:
             return False
-        return session.replies.size <= self._limit_of(session).soft_bytes + UNSENT_BYTES_MAX
+        has_room = session.replies.size <= self._limit_of(session).soft_bytes + UNSENT_BYTES_MAX
+        return has_room or session.is_replica  # its acknowledgements have no replies
 
     def close_slow(self, now_s: float) -> None:
         """Closes the clients that have been above their soft limits for too long."""
         for session in list(self._slow):
             limit = self._limit_of(session)
             soft, seconds = limit.soft_bytes, limit.soft_seconds
-            if session.is_gone or not soft or session.replies.size <= soft:
+            if session.is_gone or not soft or _limited_bytes(session) <= soft:
                 session.soft_limit_since_s = 0.0
                 del self._slow[session]
             elif not session.soft_limit_since_s:
@@ -263,7 +264,7 @@ class Output:
 
     def check_limits(self, session: Session, ready_bytes: int = 0) -> None:
         """Enforces the limits for the waiting replies, plus `ready_bytes` that will follow."""
-        limit, size = self._limit_of(session), session.replies.size + ready_bytes
+        limit, size = self._limit_of(session), _limited_bytes(session) + ready_bytes
         if limit.hard_bytes and size > limit.hard_bytes:
             self.close_later(session, f"output above the hard limit of {limit.hard_bytes} bytes")
         elif limit.soft_bytes and size > limit.soft_bytes:
@@ -307,6 +308,13 @@ class Output:
         if session.fd >= 0 and not session.has_hung_up:
             events = (PEER_CLOSED if is_wanted else 0) | (WRITABLE if session.is_writing else 0)
             self._io.modify(session.fd, events | (READABLE if session.is_reading_ahead else 0))
+
+
+def _limited_bytes(session: Session) -> int:
+    """Returns the size of the waiting replies, without a replica's file or backlog."""
+    if session.is_replica and session.replica is not None:
+        return min(session.replies.size, session.replica.streamed_bytes)
+    return session.replies.size
 
 
 def _may_read_ahead(session: Session) -> bool:

@@ -65,6 +65,9 @@ _NEW_ELEMENTS_MAX: Final = 10_000
 _PAUSE_ALL_S: Final = 0.02
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
+_LAGGING_REPLICA: Final = (
+    "Replica %s may lack the last writes: it has acknowledged offset %d, and the last one is %d"
+)
 
 
 class Reactor:
@@ -561,7 +564,10 @@ class Reactor:
 
     def close_all(self) -> None:
         """Closes all sessions immediately, after sending what fits into their socket buffers."""
+        offset = self._context.server.redis_replicas.offset
         for session in list(self._sessions.all()):
+            if (state := session.replica) and state.is_psync and state.offset < offset:
+                logger.warning(_LAGGING_REPLICA, session.address, state.offset, offset)
             self._output.send_waiting(session)
             self._output.close_later(session, "server is stopping")
         self._close_now()

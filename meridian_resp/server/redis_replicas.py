@@ -27,7 +27,7 @@ from meridian_resp.keyspace.system_records import Position
 from meridian_resp.protocol.replies import bulks, error
 from meridian_resp.server.command_stream import CommandStream, Tick
 from meridian_resp.server.faults import report_fault
-from meridian_resp.session.replies import PendingReply
+from meridian_resp.session.replies import LongReply, PendingReply
 from meridian_resp.session.statistics import StreamStatistics
 from meridian_resp.transfer.backups import require_current
 from meridian_resp.transfer.history import History
@@ -82,7 +82,8 @@ class _Replica:
         is_pinned: the first tick after the file is known.
         known: the extensions in its file; None until that is measured.
         needed: the extensions in the commands.
-        missed: if it continues without a file, the reply to PSYNC and its part of the backlog.
+        missed: if it continues without a file, the reply to PSYNC and its part of the backlog,
+            until they are in the reply queue.
         silent_beats: how often `beat` has found `active_at_s` unchanged. Unlike a time, this does
             not grow while the server itself is paused.
     """
@@ -95,7 +96,7 @@ class _Replica:
     is_pinned: bool = False
     known: set[Extension] | None = None
     needed: set[Extension] = attrs.Factory(set)
-    missed: list[bytes | bytearray] = attrs.Factory(list)
+    missed: LongReply | None = None
     scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
     active_at_s: float = 0.0
     silent_beats: int = 0
@@ -192,22 +193,23 @@ class RedisReplicas:
         self._replicas[session] = replica
         session.is_replica, session.outlet = True, self
         state.acknowledged_at_s = self._monotonic()
-        session.replies.waiting.append(PendingReply())
         history = self.history
         may_continue = replica.has_stream and self._is_streaming
         if may_continue and history.has(identifier, offset, is_meridian=state.has_all_types):
             head = b"+CONTINUE %b\r\n" % history.identifier.encode()
-            replica.missed = [head, *history.after(offset)]
+            replica.missed, state.is_online = LongReply([head, *history.after(offset)]), True
             replica.is_pinned, replica.known = True, set(Extension) - history.unproven
             self._follow(replica)
+            self.recount()
             self._left_at_s = self._monotonic()
             self._partial_syncs += 1
             logger.info("Replica %s continues at offset %d", session.address, offset)
         else:
+            session.replies.waiting.append(PendingReply())
             self._full_syncs += 1
             self._refused_partial_syncs += identifier not in ("", "?")
-        self._new.append(replica)
-        self._wakeup.ring()
+            self._new.append(replica)
+            self._wakeup.ring()
 
     def note_acknowledgement(self) -> None:
         self._acknowledged.set()
@@ -392,7 +394,11 @@ class RedisReplicas:
         elif session.is_closing and not replica.state.is_online:
             self._output.close_later(session, session.close_reason)
         elif replica.is_pinned:
+            if replica.missed is not None:
+                session.replies.put(replica.missed)
+                replica.missed = None
             ready += [data for _, data in replica.due]
+            replica.state.streamed_bytes += replica.due_bytes
             replica.due, replica.due_bytes = [], 0
             self._output.end_tick(session, wait_offset)
         else:
@@ -422,7 +428,7 @@ class RedisReplicas:
     # --- the file ---
 
     async def run(self) -> None:
-        """Starts a task for each new replica, until cancelled."""
+        """Starts a task for each replica that needs a file, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 await self._wakeup.wait()
@@ -431,7 +437,7 @@ class RedisReplicas:
 
     async def _serve(self, replica: _Replica) -> None:
         session = replica.session
-        if (replica.state.is_psync or replica.state.is_server) and not replica.missed:
+        if replica.state.is_psync or replica.state.is_server:
             await trio.sleep(max(self._next_psync_s - self._monotonic(), 0))
             self._next_psync_s = self._monotonic() + _PSYNC_GAP_S
         if self._keyspace.has_changes:  # neither the tables nor the stream would have them
@@ -442,10 +448,7 @@ class RedisReplicas:
         try:
             with replica.scope:
                 async with AsyncExitStack() as pins:
-                    if replica.missed:
-                        await self._send_missed(replica)
-                    else:
-                        await self._send_file(replica, pins)
+                    await self._send_file(replica, pins)
         except CommandError as failure:
             self._refuse(replica, failure.text)
         except (StorageError, OSError) as failure:
@@ -462,14 +465,6 @@ class RedisReplicas:
         if replica.known is None and not replica.session.is_gone:
             self._put(replica.session, error(text))
         self._disconnect(replica, text)
-
-    async def _send_missed(self, replica: _Replica) -> None:
-        """As with a file, these bytes do not count towards the output limit."""
-        missed, replica.missed = replica.missed, []
-        if self._reactor.waits_for_sync:
-            await self._engine.sync()
-        await self._send(replica.session, map(bytes, missed))
-        self._go_online(replica)
 
     async def _send_file(self, replica: _Replica, pins: AsyncExitStack) -> None:
         session, state = replica.session, replica.state

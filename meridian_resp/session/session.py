@@ -120,8 +120,10 @@ class ReplicaState:
         is_server: it has sent a port, as Redis does, so the file replaces its data.
         has_all_types: it is a Meridian server, so it can load every value.
         is_rdb_only: it wants no commands after the RDB file.
-        is_online: it has got the file.
+        is_online: it has got the file, or continues without one.
         offset: the last one that it has acknowledged.
+        streamed_bytes: the total size of the commands that were queued for it. The file and
+            the backlog are not included, so they do not count towards its output limit.
     """
 
     host: str = ""
@@ -135,6 +137,7 @@ class ReplicaState:
     is_online: bool = False
     offset: int = 0
     acknowledged_at_s: float = 0.0
+    streamed_bytes: int = 0
 
 
 class Session:

@@ -34,8 +34,9 @@ class History:
         #: A Redis replica below this offset needs a file, which it refuses if it is not fit. In
         #: the stream, it would skip the commands that it cannot run.
         self._redis_start = 0
-        #: All chunks but the last one are full, and no longer change.
-        self._chunks: deque[bytearray] = deque()
+        #: The backlog: full chunks, and the bytes after them.
+        self._chunks: deque[bytes] = deque()
+        self._tail = bytearray()
 
     def rename(self, identifier: str) -> None:
         """No replica can continue afterwards, until it has got the new id."""
@@ -62,44 +63,42 @@ class History:
 
     def append(self, data: bytes, bytes_max: int) -> None:
         """Keeps at least the last `bytes_max` bytes, and less than one chunk more."""
-        rest, chunks = memoryview(data), self._chunks
+        rest, tail = memoryview(data), self._tail
         if len(data) > bytes_max:
             self.clear(self.end + len(data) - bytes_max)
             rest = rest[-bytes_max:]
         self.end += len(rest)
         while rest:
-            if not chunks or len(chunks[-1]) == _CHUNK_BYTES:
-                chunks.append(bytearray())
-            room = _CHUNK_BYTES - len(chunks[-1])
-            chunks[-1] += rest[:room]
+            room = _CHUNK_BYTES - len(tail)
+            tail += rest[:room]
             rest = rest[room:]
+            if len(tail) == _CHUNK_BYTES:
+                self._chunks.append(bytes(tail))
+                tail.clear()
         self.trim(bytes_max)
 
     def trim(self, bytes_max: int) -> None:
         while self.end - self.start - _CHUNK_BYTES >= bytes_max:
             self.start += len(self._chunks.popleft())
 
-    def after(self, offset: int) -> list[bytearray]:
-        """Returns the bytes from an offset to the end. Later calls do not change them."""
+    def after(self, offset: int) -> list[bytes]:
+        """Returns the bytes from an offset to the end. It copies at most two chunks."""
         assert self.start <= offset <= self.end
         skipped, at = divmod(offset - self.start, _CHUNK_BYTES)
-        pieces = list(self._chunks)[skipped:]
-        if pieces:
-            pieces[0] = pieces[0][at:]
-            pieces[-1] = pieces[-1].copy()
-        return pieces
+        first, *others = [*self._chunks, bytes(self._tail)][skipped:]
+        return [piece for piece in (first[at:], *others) if piece]
 
     def cut(self, offset: int) -> None:
         """Makes the stream end at an offset. If the backlog lacks it, it is empty afterwards."""
         if not self.start < offset <= self.end:
             self.clear(offset)
-        while self.end > offset:
-            last = self._chunks.pop()
-            self.end -= len(last)
-            if self.end < offset:
-                self._chunks.append(last[: offset - self.end])
-                self.end = offset
+        full, length = divmod(offset - self.start, _CHUNK_BYTES)
+        while len(self._chunks) > full:
+            self._tail[:] = self._chunks.pop()
+        del self._tail[length:]
+        self.end = offset
 
     def clear(self, offset: int) -> None:
         self._chunks.clear()
+        self._tail.clear()
         self.start = self.end = offset

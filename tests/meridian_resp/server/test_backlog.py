@@ -13,6 +13,7 @@ from compat_tests.raw_client import parse
 from meridian_resp.server import command_stream
 from meridian_resp.transfer import history
 from tests.harness.failing_files import FailWhile
+from tests.harness.memory_io import MemoryIo
 from tests.harness.simulated_server import SimulatedServer, request, serving
 from tests.meridian_resp.server.test_redis_replicas import Replica, attach, connect
 
@@ -63,7 +64,7 @@ async def returning(server: SimulatedServer, psync: str, *, is_meridian: bool = 
 def test_the_backlog_has_the_last_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "_CHUNK_BYTES", 8)
     random, kept, whole = Random(1), history.History("a"), b""
-    pieces, expected = list[bytearray](), b""
+    pieces, expected = list[bytes](), b""
     for _ in range(3000):
         if random.random() < 0.2:
             whole = whole[: max(len(whole) - random.randrange(40), 0)]
@@ -192,6 +193,57 @@ async def test_the_backlog_may_be_larger_than_the_output_limit(
     for _ in range(6):
         await client.ask("SET a " + "x" * 50_000)
     assert len(await (await returning(server, psync)).commands()) == 6
+
+
+async def test_only_new_writes_count_towards_the_output_limit(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client, psync = connect(server), await has_left(server)
+    await client.ask(request("CONFIG", "SET", "client-output-buffer-limit", "replica 200000 1 60"))
+    write = "SET a " + "x" * 50_000
+    for _ in range(20):
+        await client.ask(write)
+    replica = Replica(server.io.connect())
+    replica.client.connection.buffer_bytes = 1000
+    replica.send(psync)
+    for count in range(1, 5):
+        await trio.sleep(1)
+        await client.ask(write)
+        assert (await information(server))["connected_slaves"] == str(int(count < 4))
+
+
+@pytest.mark.parametrize("is_reading", [True, False])
+async def test_a_stopping_server_sends_the_rest_of_the_backlog(
+    autojump_clock: MockClock, is_reading: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    server, writes = SimulatedServer(io=MemoryIo(trio.current_time)), ["SET a " + "x" * 50_000] * 9
+    async with trio.open_nursery() as storage_nursery:
+        await storage_nursery.start(server.engine.run)
+        server.open_node()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(server.node.run)
+            psync = await has_left(server)
+            for write in writes:
+                await connect(server).ask(write)
+            replica = Replica(server.io.connect())
+            replica.client.connection.buffer_bytes = 20_000
+            replica.send(psync)
+            await trio.sleep(0.1)
+            nursery.cancel_scope.cancel()
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = server.settings.shutdown_timeout_s
+            nursery.start_soon(server.reactor.drain)
+            if is_reading:
+                for _ in range(50):
+                    await trio.sleep(0.01)
+                    replica.rest += await replica.take()
+                replica.rest = replica.rest.partition(b"\r\n")[2]
+                assert await replica.commands() == writes
+                replica.send(f"REPLCONF ACK {server.node.redis_replicas.offset}")
+        assert replica.client.is_closed == is_reading
+        server.reactor.close_all()
+        assert ("may lack the last writes" in caplog.text) != is_reading
+        storage_nursery.cancel_scope.cancel()
 
 
 async def test_redis_continues_with_newer_types_only_after_a_file_with_them(
