@@ -72,10 +72,7 @@ def _run_worker() -> int:
 
 
 def _end_at_once(number: int, frame: FrameType | None) -> None:
-    """Ends the process on a signal during startup, or on a second signal while it is stopping.
-
-    Acknowledged writes are already in the log, and a start can be interrupted at any time.
-    """
+    """Ends the process on a signal during startup, which can be interrupted at any time."""
     logging.getLogger("meridian").warning("Ended immediately by %s", signal.Signals(number).name)
     os._exit(0)
 

@@ -9,7 +9,7 @@ The outermost nursery ends last. After SIGTERM, SIGINT or SHUTDOWN, the current 
 no more connections are accepted, and the server nursery is cancelled. Clients and other nodes get
 their pending replies (see `shutdown-timeout`), the node leaves the cluster, the engine syncs its
 log and closes, and the process exits with 0. A second signal, or one before clients are served,
-ends the process immediately (`__main__.py`). SIGHUP reopens the log file.
+ends the process immediately (`server/signals.py`, `__main__.py`). SIGHUP reopens the log file.
 
 With `workers`, `run_workers` takes the place of `run`, and each worker is a process with `run`.
 """

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import logging
+import os
 import signal
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
+from typing import Final
 
 import trio
 
 logger = logging.getLogger("meridian")
 
+_ENDED: Final = (
+    "Ended immediately by %s, without a last fsync. A power failure can lose the last writes"
+)
+
 
 def stop_on_signal(stop: Callable[[], None], is_stuck: Callable[[], bool] = lambda: False) -> None:
-    """Makes Trio's loop call `stop` after the first signal. The former handlers get later ones.
+    """Makes Trio's loop call `stop` after the first signal. A second one exits with 1.
 
     The handlers stay until Python exits. A service manager sends SIGTERM right after its stop
     command, so the first signal can arrive at any point of a shutdown, and must not cut it short.
@@ -25,7 +31,6 @@ def stop_on_signal(stop: Callable[[], None], is_stuck: Callable[[], bool] = lamb
     Args:
         is_stuck: returns whether Trio's loop may never call `stop`, as during an endless script.
     """
-    former = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
     token = trio.lowlevel.current_trio_token()
     has_arrived = is_stopping = False
 
@@ -42,9 +47,8 @@ def stop_on_signal(stop: Callable[[], None], is_stuck: Callable[[], bool] = lamb
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(begin_stop, signal.Signals(number).name)
         elif is_stopping or is_stuck():
-            handler = former[signal.Signals(number)]
-            assert callable(handler)
-            handler(number, frame)
+            logger.warning(_ENDED, signal.Signals(number).name)
+            os._exit(1)
 
-    for number in former:
+    for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, on_signal)

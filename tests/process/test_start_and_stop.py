@@ -68,7 +68,7 @@ def test_a_second_signal_ends_the_process_in_an_endless_script(tmp_path: Path) -
         with server.connect() as other:
             wait_until(lambda: other.ask("PING").startswith(b"-BUSY"), PATIENCE_S, "BUSY")
         server.process.send_signal(signal.SIGINT)
-        assert server.stop() == 0
+        assert server.stop() == 1
     with running(tmp_path) as server, server.connect() as wire:
         assert wire.ask("GET a") == b"before"
 
@@ -316,10 +316,11 @@ def test_a_client_that_takes_nothing_delays_the_stop_for_its_timeout_only(
 
 
 @pytest.mark.parametrize(
-    ("count", "last_line"), [(1, "The log is synced and closed"), (2, "Ended immediately")]
+    ("count", "code", "last_line"),
+    [(1, 0, "The log is synced and closed"), (2, 1, "without a last fsync")],
 )
 def test_only_a_second_signal_cuts_a_shutdown_short(
-    tmp_path: Path, count: int, last_line: str
+    tmp_path: Path, count: int, code: int, last_line: str
 ) -> None:
     """Service managers send SIGTERM after their stop command. A slow client delays the stop."""
     with service_socket(tmp_path / "notify") as (service, environment):
@@ -333,7 +334,7 @@ def test_only_a_second_signal_cuts_a_shutdown_short(
             for _ in range(count):
                 server.process.terminate()
                 server.log.append(next(one for one in server.process.stdout if "SIGTERM" in one))
-        assert server.wait_end() == 0
+        assert server.wait_end() == code
     assert last_line in "".join(server.log).splitlines()[-1]
 
 
