@@ -362,6 +362,35 @@ async def test_keys_that_did_not_fit_count_when_there_is_room(autojump_clock: ob
         assert 100 * 1160 < server.node.keyspace.state.cache_bytes < 100 * 1170
 
 
+def long_removal(kind: str) -> tuple[list[bytes], str]:
+    """Returns commands that write large and small elements, and one that removes the large."""
+    elements = [f"{number}{VALUE * (number < 1500)}" for number in range(4500)]
+    if kind == "stream":
+        adding = [request("XADD", "k", "*", "f", element) for element in elements]
+        return adding, "XTRIM k MAXLEN 3000"
+    if kind == "list":
+        return [request("RPUSH", "k", *elements)], "LTRIM k 1500 -1"
+    pairs = [one for pair in enumerate(elements) for one in pair]
+    return [request("ZADD", "k", *pairs)], "ZREMRANGEBYRANK k 0 1499"
+
+
+@pytest.mark.parametrize("kind", ["list", "sorted set", "stream"])
+@pytest.mark.parametrize("is_limit_late", [False, True])
+async def test_a_removal_that_a_restart_has_interrupted_frees_its_memory(
+    autojump_clock: object, kind: str, is_limit_late: bool
+) -> None:
+    first = SimulatedServer().open()
+    client, (writes, removal) = first.connect(), long_removal(kind)
+    first.ask(client, *writes)
+    first.ask(client, removal)
+    limit = 0 if is_limit_late else 1_000_000
+    async with serving(files=first.files.process_clone(), maxmemory_bytes=limit) as server:
+        live = LiveClient(server.io.connect())
+        await live.ask("EXISTS k", "CONFIG SET maxmemory 1000000")
+        await trio.sleep(5)
+        assert await live.ask("SET a 1") == b"+OK\r\n"
+
+
 async def test_keys_are_loaded_although_their_database_is_swapped(autojump_clock: object) -> None:
     async with serving(files=on_disk(600, database=1)) as server:
         client = LiveClient(server.io.connect())
