@@ -867,6 +867,13 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Such a command starts again when its data is ready. Events of changes are sent once.",
     ),
     KnownDifference(
+        "order of misses",
+        "keymiss notifications",
+        "sends keymiss after expired, twice for XREAD, and for XAUTOCLAIM with invalid arguments",
+        "sends keymiss before expired, once for XREAD, and not for such an XAUTOCLAIM",
+        "An expired key is deleted when its command ends, and a miss is reported at the lookup.",
+    ),
+    KnownDifference(
         "cluster-publish-limit",
         "PUBLISH, SPUBLISH and keyspace notifications on a node of a cluster",
         "queue any amount of messages for other nodes",

@@ -60,9 +60,10 @@ def test_new_keys_and_misses(both: Both, listener: Both) -> None:
         ("LMOVE", "l", "l2", "LEFT", "LEFT"), ("SUNIONSTORE", "none", "none"),
         ("MGET", "none", "b", "nothing"), ("EXISTS", "none"), ("GETEX", "none"),
         ("HGET", "none", "f"), ("TTL", "none"), ("OBJECT", "ENCODING", "none"),
+        ("EXISTS", "none", "b", "none"), ("TOUCH", "b", "nothing"),
     ):  # fmt: skip
         both.do(*command)
-    assert len(events(both, listener)) == 15
+    assert len(events(both, listener)) == 18
 
 
 def test_forms_and_classes(both: Both, listener: Both) -> None:

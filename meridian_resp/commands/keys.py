@@ -95,16 +95,7 @@ def exists(context: Context, arguments: list[bytes]) -> Reply:
     """EXISTS key [key ...]."""
     if len(arguments) == 2:
         return ZERO if read(context, arguments[1]) is None else ONE
-    database_get = context.database.get
-    asked = len(arguments) - 1
-    count = 0
-    for index in range(1, asked + 1):
-        if database_get(arguments[index]) is not None:
-            count += 1
-    counters = context.keyspace.counters
-    counters.hits += count
-    counters.misses += asked - count
-    return integer_reply(count)
+    return integer_reply(sum([read(context, key) is not None for key in arguments[1:]]))
 
 
 @command(
