@@ -328,7 +328,8 @@ def xadd(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(wrong_arguments("xadd"))
     if not highest:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    size, size_max = sum(map(len, words)), context.settings.value_size_max_bytes
+    # RESTORE also limits the number of words, because empty ones take memory too.
+    size, size_max = max(sum(map(len, words)), len(words)), context.settings.value_size_max_bytes
     if size > size_max:
         raise CommandError(value_too_long(size, size_max))
     stream = context.database.open_collection(key, Stream)

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
+from compat_tests.raw_client import parse
 from meridian_resp.types.streams.ids import format_id
-from tests.harness.simulated_server import SimulatedServer
+from tests.harness.simulated_server import SimulatedServer, request
 
 NAME = "n" * 10_000
 
@@ -63,3 +64,16 @@ def test_ids_with_the_same_hash_cost_no_more_than_others(command: str) -> None:
         return timeit.timeit(run, timer=time.thread_time, number=1)  # without garbage collections
 
     assert cost_s(sys.hash_info.modulus) < 3 * cost_s(sys.hash_info.modulus + 1)
+
+
+@pytest.mark.parametrize(("pairs", "is_accepted"), [(1024, True), (2049, False)])
+def test_an_entry_of_empty_strings_is_accepted_only_if_it_can_be_restored(
+    pairs: int, is_accepted: bool
+) -> None:
+    server = SimulatedServer(value_size_max_bytes=2048).open()
+    client = server.connect()
+    reply = server.ask(client, request("XADD", "k", "1-1", *["", ""] * pairs))
+    assert reply.startswith(b"$3" if is_accepted else b"-ERR value is too long")
+    if is_accepted:
+        payload = parse(server.ask(client, "DUMP k"))
+        assert server.ask(client, request("RESTORE", "copy", 0, payload)) == b"+OK\r\n"
