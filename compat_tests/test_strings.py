@@ -450,3 +450,16 @@ def test_values_of_any_size_and_bytes(both: Both, size: int) -> None:
     assert both.do("GET", "key") == value
     both.do("STRLEN", "key")
     both.do("GETRANGE", "key", "-300", "-1")
+
+
+@pytest.mark.parametrize("overflow", ["WRAP", "SAT", "FAIL"])
+@pytest.mark.parametrize("operation", ["SET", "INCRBY"])
+def test_bit_fields_at_the_ends_of_64_bits(both: Both, overflow: str, operation: str) -> None:
+    """Replicas run BITFIELD again, so both servers must store the same bits."""
+    operands = [MINIMUM + 2**bits + step for bits in (0, 7, 62) for step in (-1, 0)]
+    for field, old, operand in itertools.product(
+        ["i1", "i8", "i63", "i64", "u1", "u8", "u63"], [-1, 0, 1], [*operands, MAXIMUM]
+    ):
+        both.do("BITFIELD", "k", "SET", field, 0, old)
+        both.do("BITFIELD", "k", "OVERFLOW", overflow, operation, field, 0, operand)
+        both.do("GET", "k")

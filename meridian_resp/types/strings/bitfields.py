@@ -14,6 +14,7 @@ from meridian_resp.commands.arguments import (
 from meridian_resp.commands.declarations import KEY, READ, integer, word
 from meridian_resp.errors import SYNTAX, CommandError
 from meridian_resp.keyspace.pages import PagedView
+from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import Array, Reply
 from meridian_resp.protocol.replies import integer as integer_reply
 from meridian_resp.session.handlers import command
@@ -84,7 +85,11 @@ class Operation:
         if new != wanted and self.overflow == b"FAIL":
             return None
         if self.overflow == b"SAT":
-            new = min(max(wanted, self._lowest), self._lowest + size - 1)
+            highest = self._lowest + size - 1
+            new = min(max(wanted, self._lowest), highest)
+            # This difference overflows in Redis. Its replicas must store the same bits.
+            if self.name == b"SET" and size < 2**64 and highest - wanted > INT64_MAX:
+                new = highest
         first, end = self.start >> 3, (self.stop + 7) >> 3
         flipped = ((old ^ new) % size) << (-self.stop & 7)
         value[first:end] = (int.from_bytes(value[first:end]) ^ flipped).to_bytes(end - first)
