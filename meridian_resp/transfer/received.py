@@ -10,7 +10,7 @@ import attrs
 import msgspec
 
 from meridian_resp.commands.declarations import REPLAYED
-from meridian_resp.protocol.numbers import parse_int64
+from meridian_resp.protocol.numbers import INT64_MAX, parse_int64
 from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
 from meridian_resp.protocol.strict_requests import StrictRequestParser
 from meridian_resp.transfer.psync import LinkError
@@ -146,6 +146,9 @@ def for_replay(command: list[bytes]) -> list[bytes]:
         return _with_exact_trimming(command)
     if name in (b"HSETEX", b"HPEXPIREAT"):
         return _with_fields_last(command)
+    has_counter = name == b"XGROUP" and len(command) == 7 and command[5] == b"ENTRIESREAD"
+    if has_counter and (parse_int64(command[6]) or 0) < -1:  # it has overflowed in Redis
+        return [*command[:6], b"%d" % INT64_MAX]
     if name in _UNSTABLE and _UNSTABLE[name] <= {*map(bytes.upper, command)}:
         return [*command, REPLAYED]
     return command

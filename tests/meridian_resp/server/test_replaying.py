@@ -397,6 +397,14 @@ async def test_idempotent_entries_are_added_once(caplog: pytest.LogCaptureFixtur
     assert caplog.text.count("XADD IDMP") == 1
 
 
+async def test_a_read_counter_that_has_overflowed_in_redis_is_the_maximum() -> None:
+    replica = await with_old_data()
+    await replica.apply(
+        "XADD s 1-1 f v", "XGROUP CREATE s g 0", f"XGROUP SETID s g 1-1 ENTRIESREAD {-(2**63)}"
+    )
+    assert b"entries-read\r\n:%d" % (2**63 - 1) in replica.ask("XINFO GROUPS s")
+
+
 async def test_options_may_follow_the_fields_of_a_hash() -> None:
     replica, at_ms = await with_old_data(), 1 << 45
     await replica.apply(
