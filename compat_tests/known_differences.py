@@ -645,9 +645,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "queued-script-on-replica",
-        "EXEC on a read-only replica, with a `#!lua` script that lacks the flag no-writes",
+        "EXEC on a read-only replica or below min-replicas-to-write, with a `#!lua` script that "
+        "lacks the flag no-writes",
         "discards the transaction",
-        "runs the other commands, and returns READONLY for the script",
+        "runs the other commands, and returns READONLY or NOREPLICAS for the script",
         "Scripts are checked when they run. Nothing is written in either case.",
     ),
     KnownDifference(
