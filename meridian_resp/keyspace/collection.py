@@ -300,7 +300,7 @@ class Unloaded:
         self.part: Collection | None = None
         self.uses = 0
         self.is_applied = False
-        self._memory_bytes = self.whole_bytes()
+        self._memory_bytes = self.counted_bytes()
 
     def __len__(self) -> int:
         return self.summary.count - sum([count for _, count in self.summary.removals])
@@ -317,6 +317,16 @@ class Unloaded:
         """Returns the estimated memory of the loaded collection."""
         content_bytes = self.collection.estimate_content(self.summary, len(self))
         return expiry_bytes(self.expiring) + self.collection.estimate(len(self), content_bytes)
+
+    def counted_bytes(self) -> int:
+        """Returns the size that counts towards `maxmemory`.
+
+        The size of a removed range is unknown until its elements are read. The remaining elements
+        count as empty until then, because too high an estimate would evict keys or refuse writes.
+        """
+        if self.summary.removals and self.value is None:
+            return self.collection.estimate(len(self), 0)
+        return self.whole_bytes()
 
     def memory_bytes(self) -> int:
         return self._memory_bytes

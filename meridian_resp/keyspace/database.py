@@ -370,8 +370,7 @@ class Database:
         shard = hash(key) & SHARD_MASK
         live = self.find_cached(key)
         if isinstance(live, Entry) and isinstance(live.value, Unloaded):
-            self.cache_bytes += live.value.weigh(live.value.whole_bytes())
-            self._resume_removal(key, live)
+            self.cache_bytes += live.value.weigh(live.value.counted_bytes())
         elif live is None:
             live = self.load(key)
             if live is not NEVER:
@@ -398,16 +397,9 @@ class Database:
                 return NEVER
             if live.__class__ is Entry and live.generation:
                 self.state.on_disk.note_read(live)
-                self._resume_removal(key, live)
             self.cache_bytes += live_bytes(key, live)
         self.hot[shard][key] = live
         return live
-
-    def _resume_removal(self, key: bytes, entry: Entry) -> None:
-        """With `maxmemory`, a removal cannot wait for a command: the size is only estimated."""
-        assert isinstance(entry.value, Unloaded)
-        if self.state.has_memory_limit and entry.value.summary.removals:
-            self.state.shortened[self, key] = None
 
     def may_write(self, key: bytes) -> bool:
         """Returns whether the log accepts appends, and this database still serves the key."""
@@ -596,8 +588,6 @@ class KeyspaceState:
         self.unapplied: dict[Database, UnappliedWrites] = {}
         #: Changed keys that blocked clients wait for, in order.
         self.ready: OrderedDict[Place, None] = OrderedDict()
-        #: Keys with a removed range whose elements `LargeCollections` must still delete.
-        self.shortened: dict[Place, None] = {}
         #: Shards of dropped caches, which are freed in slices.
         self.garbage: list[dict[bytes, Live]] = []
         #: Deleted keys that are still cached, with the log entry that must be applied before they

@@ -434,7 +434,7 @@ class Keyspace:
         if new is ABSENT or new is change:
             self.large.discard(old)
         elif isinstance(change, LongRemoval):
-            self.state.shortened[database, key] = None
+            self.large.shortened[database, key] = None
         if isinstance(change, Entry) and change.kind:
             self.large.adopt(change)
         is_long = size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation)

@@ -8,8 +8,7 @@ deleted afterwards. If a crash prevents that, compaction reports the marker like
 **Removals.** A command that removes a long range only notes the range in the record of the key.
 The elements are then deleted in slices, and each slice updates the record of the key. Commands
 that need the elements wait for this. After a crash, the removal continues when the collection is
-next used, or at once with `maxmemory`. A large group or consumer of a stream is removed in the
-same way.
+next used. A large group or consumer of a stream is removed in the same way.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from storage.keys import DRAFT_MARKER, element_prefix, user_key_of
 from storage.records import Record, RecordType, encode_record
 
 if TYPE_CHECKING:
-    from meridian_resp.keyspace.database import Database, KeyspaceState
+    from meridian_resp.keyspace.database import Database, KeyspaceState, Place
     from meridian_resp.keyspace.jobs import Steps
 
 _FREED_ELEMENTS: Final = 1000
@@ -54,6 +53,7 @@ class LargeCollections:
 
     Attributes:
         drafts: storage keys of markers that must be deleted, with the names of their jobs.
+        shortened: keys with a removed range whose elements may still be in storage.
         discarded: values that have left the cache and are not freed yet.
         spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.
     """
@@ -61,6 +61,7 @@ class LargeCollections:
     def __init__(self, state: KeyspaceState) -> None:
         self._state = state
         self.drafts: dict[bytes, Hashable] = {}
+        self.shortened: dict[Place, None] = {}
         self.discarded: deque[Collection] = deque(maxlen=_DISCARDED_MAX)
         self.spare_disk_bytes = math.inf
 
@@ -139,18 +140,18 @@ class LargeCollections:
                 if database is not None:
                     state.version += 1
                     database.batch.entries += element_records(marker, [(b"", None)], state.version)
-        if state.shortened:
-            place = next(iter(state.shortened))
+        if self.shortened:
+            place = next(iter(self.shortened))
             if not self._shorten(*place):
-                del state.shortened[place]
+                del self.shortened[place]
         elif self.discarded:
             self.free_slice()
-        return bool(state.shortened or self.discarded)
+        return bool(self.shortened or self.discarded)
 
     def swap(self, first: Database, second: Database) -> None:
         """Must be called when two databases have exchanged their contents."""
-        state, other = self._state, {first: second, second: first}
-        state.shortened = {(other.get(one, one), key): None for one, key in state.shortened}
+        other = {first: second, second: first}
+        self.shortened = {(other.get(one, one), key): None for one, key in self.shortened}
 
     def _shorten(self, database: Database, key: bytes) -> bool:
         """Deletes some elements of a removed range; returns whether there are more."""
@@ -160,15 +161,12 @@ class LargeCollections:
             entry = database.peek(key)
             if isinstance(entry, bytes) or not isinstance(entry.value, Unloaded):
                 return False
-            unloaded, state = entry.value, self._state
-            may_read = unloaded.part is not None or state.has_memory_limit
+            unloaded = entry.value
+            is_open = unloaded.part is not None and unloaded.summary.removals
             try:
-                if unloaded.value is not None or (may_read and unloaded.summary.removals):
+                if unloaded.value is not None or is_open:
                     database.value_of(key, entry, Need.FEW_ELEMENTS)
             except NotInMemory as missing:
-                if state.has_memory_limit and missing.job and not missing.job.waiters:
-                    # Without a waiter, a load would start again in each tick.
-                    missing.job.waiters.append(lambda: (database, key) in state.shortened)
                 next(missing.load, None)
                 return True
         return False

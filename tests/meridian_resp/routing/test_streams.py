@@ -123,7 +123,7 @@ async def test_the_next_leader_finishes_the_removal_of_a_consumer(
     use_small_limits(monkeypatch)
     await deliver_many(servers)
     assert await servers.ask(4, f"XGROUP DELCONSUMER {A} g many") == 98
-    assert servers[1].node.keyspace.state.shortened
+    assert servers[1].node.keyspace.large.shortened
     servers.kill(1)
     for number, level in ((4, "QUORUM"), (2, "ONE"), (3, "ONE")):
         pending = await servers.ask(number, f"CONSISTENCY {level} XPENDING {A} g")
@@ -162,7 +162,7 @@ async def test_a_group_is_removed_at_once_while_a_node_could_not_finish_the_remo
     use_small_limits(monkeypatch)
     await deliver_many(servers)
     assert await servers.ask(4, f"XGROUP DESTROY {A} g") == 1
-    assert not servers[1].node.keyspace.state.shortened
+    assert not servers[1].node.keyspace.large.shortened
 
 
 @pytest.mark.parametrize("number", [1, 4])

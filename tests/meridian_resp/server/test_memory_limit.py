@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from meridian_resp.config.choices import Permission
+from meridian_resp.config.choices import EvictionPolicy, Permission
 from meridian_resp.keyspace import memory_limit
 from meridian_resp.keyspace.database import Database
 from meridian_resp.keyspace.values import live_bytes
@@ -375,20 +375,21 @@ def long_removal(kind: str) -> tuple[list[bytes], str]:
 
 
 @pytest.mark.parametrize("kind", ["list", "sorted set", "stream"])
-@pytest.mark.parametrize("is_limit_late", [False, True])
-async def test_a_removal_that_a_restart_has_interrupted_frees_its_memory(
-    autojump_clock: object, kind: str, is_limit_late: bool
+@pytest.mark.parametrize("policy", [EvictionPolicy.NOEVICTION, EvictionPolicy.ALLKEYS_LRU])
+@pytest.mark.parametrize("limit", [0, 1_000_000], ids=["limit set later", "limit at the start"])
+async def test_elements_that_were_removed_before_a_restart_do_not_count(
+    autojump_clock: object, kind: str, policy: EvictionPolicy, limit: int
 ) -> None:
     first = SimulatedServer().open()
     client, (writes, removal) = first.connect(), long_removal(kind)
     first.ask(client, *writes)
     first.ask(client, removal)
-    limit = 0 if is_limit_late else 1_000_000
-    async with serving(files=first.files.process_clone(), maxmemory_bytes=limit) as server:
+    files = first.files.process_clone()
+    async with serving(files=files, maxmemory_bytes=limit, maxmemory_policy=policy) as server:
         live = LiveClient(server.io.connect())
         await live.ask("EXISTS k", "CONFIG SET maxmemory 1000000")
         await trio.sleep(5)
-        assert await live.ask("SET a 1") == b"+OK\r\n"
+        assert await live.ask("SET a 1", "EXISTS k") == b"+OK\r\n:1\r\n"
 
 
 async def test_keys_are_loaded_although_their_database_is_swapped(autojump_clock: object) -> None:

@@ -67,7 +67,7 @@ def state_after(*commands: str) -> Any:
 
 def slices_of(server: Server) -> Iterator[None]:
     """Yields before each slice of the work that no command waits for."""
-    while server.keyspace.state.shortened:
+    while server.keyspace.large.shortened:
         yield
         server.keyspace.large.clean_up()
         server.reactor.end_tick()
@@ -306,7 +306,7 @@ def test_the_entries_count_in_full_during_a_removal(monkeypatch: pytest.MonkeyPa
     server.reply(*[f"XADD x {number} f {'v' * 300}" for number in range(1, 101)])
     server.reply("XGROUP CREATE x g 0", "XREADGROUP GROUP g c STREAMS x >")
     during = server.reply("XGROUP DESTROY x g", "MEMORY USAGE x")
-    assert server.keyspace.state.shortened
+    assert server.keyspace.large.shortened
     assert during == pytest.approx(server.reply("XLEN x", "MEMORY USAGE x"), rel=0.01)
 
 
