@@ -475,6 +475,7 @@ class Reactor:
             self._io.unregister(session.fd)
             self._sessions.remove(session)
             if self._is_draining:
+                self._warn_if_lagging(session)
                 self._lingering.add(session.connection)
             else:
                 self._io.discard_input(session.connection.fileno())
@@ -562,12 +563,15 @@ class Reactor:
                 self._output.close_after_output(session, "server is stopping")
         return lagging
 
+    def _warn_if_lagging(self, session: Session) -> None:
+        state, offset = session.replica, self._context.server.redis_replicas.offset
+        is_follower = state and state.is_psync and session.is_replica
+        if state and is_follower and (state.offset < offset or not state.is_online):
+            logger.warning(_LAGGING_REPLICA, session.address, state.offset, offset)
+
     def close_all(self) -> None:
         """Closes all sessions immediately, after sending what fits into their socket buffers."""
-        offset = self._context.server.redis_replicas.offset
         for session in list(self._sessions.all()):
-            if (state := session.replica) and state.is_psync and state.offset < offset:
-                logger.warning(_LAGGING_REPLICA, session.address, state.offset, offset)
             self._output.send_waiting(session)
             self._output.close_later(session, "server is stopping")
         self._close_now()

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from compat_tests.raw_client import parse
-from meridian_resp.server import command_stream
+from meridian_resp.server import command_stream, output
 from meridian_resp.transfer import history
 from tests.harness.failing_files import FailWhile
 from tests.harness.memory_io import MemoryIo
@@ -210,6 +210,22 @@ async def test_only_new_writes_count_towards_the_output_limit(
         await trio.sleep(1)
         await client.ask(write)
         assert (await information(server))["connected_slaves"] == str(int(count < 4))
+
+
+async def test_a_replica_counts_while_it_catches_up(
+    server: SimulatedServer, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(output, "UNSENT_BYTES_MAX", 1000)
+    client, psync = connect(server), await has_left(server)
+    await client.ask(request("CONFIG", "SET", "client-output-buffer-limit", "replica 0 1000 1"))
+    await client.ask("SET a " + "x" * 50_000, "CONFIG SET min-replicas-to-write 1")
+    replica = Replica(server.io.connect())
+    replica.client.connection.buffer_bytes = 1000
+    await replica.ask(psync)
+    assert await client.ask("SET b 1") == b"+OK\r\n"
+    replica.send("REPLCONF ACK 7")
+    await trio.sleep(5)
+    assert "state=online,offset=7," in (await information(server))["slave0"]
 
 
 @pytest.mark.parametrize("is_reading", [True, False])

@@ -154,6 +154,14 @@ async def test_a_blocked_client_cannot_write_after_the_replica_became_read_only(
     assert replica.ask("LLEN jobs") == b":1\r\n"
 
 
+def test_replica_read_only_does_not_unblock_the_clients_of_a_primary() -> None:
+    server = SimulatedServer(replica_read_only=False).open()
+    worker = server.connect()
+    server.ask(worker, "BLPOP jobs 0")
+    server.ask(server.connect(), "CONFIG SET replica-read-only yes", "RPUSH jobs a")
+    assert parse(worker.take()) == [b"jobs", b"a"]
+
+
 async def test_the_position_is_void_after_writes_of_a_build_that_does_not_know_it() -> None:
     older = Replica((await with_old_data()).server.files.process_clone())
     older.numbered.position = None
