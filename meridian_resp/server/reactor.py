@@ -565,8 +565,9 @@ class Reactor:
 
     def _warn_if_lagging(self, session: Session) -> None:
         state, offset = session.replica, self._context.server.redis_replicas.offset
-        is_follower = state and state.is_psync and session.is_replica
-        if state and is_follower and (state.offset < offset or not state.is_online):
+        if state is None or not (session.is_replica and state.is_psync):
+            return
+        if state.offset < offset or not state.is_online:
             logger.warning(_LAGGING_REPLICA, session.address, state.offset, offset)
 
     def close_all(self) -> None:
