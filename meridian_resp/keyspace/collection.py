@@ -153,6 +153,11 @@ class Collection(abc.ABC):
         """Estimates `content_bytes` of the `left` elements that `summary.removals` leave."""
         return summary.content_bytes * left // summary.count
 
+    @classmethod
+    def is_estimate_reliable(cls, summary: Summary) -> bool:
+        """Returns False if `estimate_content` may be far too high: elements differ in size."""
+        return not summary.removals
+
     def memory_bytes(self) -> int:
         return self.estimate(self.count, self.content_bytes)
 
@@ -266,9 +271,9 @@ class Summary(msgspec.Struct, array_like=True):
 class Unloaded:
     """A placeholder in the cache for a collection that is not in memory as a whole.
 
-    Its elements are on disk, or a long range of them is being removed. With `maxmemory`, its
-    memory estimate is that of the whole collection, so the limit does not depend on what was
-    loaded. If it has a part (on_disk.py), the keyspace changes it like a `Collection`.
+    Its elements are on disk, or a long range of them is being removed. With `maxmemory`, it
+    counts as the loaded collection would, with the exception in `counted_bytes`. If it has a part
+    (on_disk.py), the keyspace changes it like a `Collection`.
 
     Attributes:
         value: the elements that `summary` counts; None until all of them are read.
@@ -324,7 +329,7 @@ class Unloaded:
         The size of a removed range is unknown until its elements are read. The remaining elements
         count as empty until then, because too high an estimate would evict keys or refuse writes.
         """
-        if self.summary.removals and self.value is None:
+        if self.value is None and not self.collection.is_estimate_reliable(self.summary):
             return self.collection.estimate(len(self), 0)
         return self.whole_bytes()
 

@@ -392,6 +392,28 @@ async def test_elements_that_were_removed_before_a_restart_do_not_count(
         assert await live.ask("SET a 1", "EXISTS k") == b"+OK\r\n:1\r\n"
 
 
+async def test_entries_count_although_a_restart_has_interrupted_the_removal_of_a_group(
+    autojump_clock: object,
+) -> None:
+    first = SimulatedServer().open()
+    client = first.connect()
+    first.ask(client, *long_removal("stream")[0], "XGROUP CREATE k g 0")
+    for _ in range(45):
+        first.ask(client, "XREADGROUP GROUP g c COUNT 100 STREAMS k >")
+    assert first.ask(client, "XGROUP DESTROY k g") == b":1\r\n"
+    async with serving(files=first.files.process_clone(), maxmemory_bytes=1_000_000) as server:
+        await trio.sleep(5)
+        assert await LiveClient(server.io.connect()).ask("SET a 1") == OOM
+
+
+def test_elements_in_memory_count_during_a_removal() -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    server.ask(client, request("RPUSH", "k", *[VALUE] * 3000), "CONFIG SET maxmemory 1000000")
+    assert server.ask(client, "LTRIM k 1500 -1") == b"+OK\r\n"
+    assert server.ask(client, "SET a 1") == OOM
+
+
 async def test_keys_are_loaded_although_their_database_is_swapped(autojump_clock: object) -> None:
     async with serving(files=on_disk(600, database=1)) as server:
         client = LiveClient(server.io.connect())
