@@ -567,7 +567,9 @@ class Reactor:
         state, offset = session.replica, self._context.server.redis_replicas.offset
         if state is None or not (session.is_replica and state.is_psync):
             return
-        if state.offset < offset or not state.is_online:
+        if not state.is_online:
+            logger.warning("Replica %s has not received its snapshot", session.address)
+        elif state.offset < offset:
             logger.warning(_LAGGING_REPLICA, session.address, state.offset, offset)
 
     def close_all(self) -> None:

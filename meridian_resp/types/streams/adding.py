@@ -328,10 +328,14 @@ def xadd(context: Context, arguments: list[bytes]) -> Reply:
         raise CommandError(wrong_arguments("xadd"))
     if not highest:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    # RESTORE also limits the number of words, because empty ones take memory too.
-    size, size_max = max(sum(map(len, words)), len(words)), context.settings.value_size_max_bytes
+    size, size_max = sum(map(len, words)), context.settings.value_size_max_bytes
     if size > size_max:
         raise CommandError(value_too_long(size, size_max))
+    if len(words) > size_max:  # RESTORE has this limit, because empty strings take memory too
+        raise CommandError(
+            f"ERR too many fields and values: {len(words)} given, at most {size_max} allowed "
+            "(option value-size-max-bytes)"
+        )
     stream = context.database.open_collection(key, Stream)
     if stream is None:
         if not options.may_create:

@@ -262,6 +262,24 @@ async def test_a_stopping_server_sends_the_rest_of_the_backlog(
         storage_nursery.cancel_scope.cancel()
 
 
+async def test_a_stopping_server_logs_a_replica_that_lacks_its_file(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    server = SimulatedServer(io=MemoryIo(trio.current_time))
+    async with trio.open_nursery() as storage_nursery:
+        await storage_nursery.start(server.engine.run)
+        server.open_node()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(server.node.run)
+            await connect(server).ask("SETRANGE big 900000 x")
+            connect(server).send("PSYNC ? -1")
+            await trio.sleep(5)
+            nursery.cancel_scope.cancel()
+        await server.reactor.drain()
+        assert "has not received its snapshot" in caplog.text
+        storage_nursery.cancel_scope.cancel()
+
+
 async def test_redis_continues_with_newer_types_only_after_a_file_with_them(
     server: SimulatedServer, autojump_clock: MockClock
 ) -> None:

@@ -66,14 +66,14 @@ def test_ids_with_the_same_hash_cost_no_more_than_others(command: str) -> None:
     assert cost_s(sys.hash_info.modulus) < 3 * cost_s(sys.hash_info.modulus + 1)
 
 
-@pytest.mark.parametrize(("pairs", "is_accepted"), [(1024, True), (2049, False)])
+@pytest.mark.parametrize(("pairs", "is_accepted"), [(1024, True), (1025, False)])
 def test_an_entry_of_empty_strings_is_accepted_only_if_it_can_be_restored(
     pairs: int, is_accepted: bool
 ) -> None:
     server = SimulatedServer(value_size_max_bytes=2048).open()
     client = server.connect()
     reply = server.ask(client, request("XADD", "k", "1-1", *["", ""] * pairs))
-    assert reply.startswith(b"$3" if is_accepted else b"-ERR value is too long")
+    assert reply.startswith(b"$3" if is_accepted else b"-ERR too many fields and values")
     if is_accepted:
         payload = parse(server.ask(client, "DUMP k"))
         assert server.ask(client, request("RESTORE", "copy", 0, payload)) == b"+OK\r\n"
