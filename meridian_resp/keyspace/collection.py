@@ -153,11 +153,6 @@ class Collection(abc.ABC):
         """Estimates `content_bytes` of the `left` elements that `summary.removals` leave."""
         return summary.content_bytes * left // summary.count
 
-    @classmethod
-    def is_estimate_reliable(cls, summary: Summary) -> bool:
-        """Returns False if `estimate_content` may be far too high: elements differ in size."""
-        return not summary.removals
-
     def memory_bytes(self) -> int:
         return self.estimate(self.count, self.content_bytes)
 
@@ -329,7 +324,7 @@ class Unloaded:
         The size of a removed range is unknown until its elements are read. The remaining elements
         count as empty until then, because too high an estimate would evict keys or refuse writes.
         """
-        if self.value is None and not self.collection.is_estimate_reliable(self.summary):
+        if self.summary.removals and self.value is None:
             return self.collection.estimate(len(self), 0)
         return self.whole_bytes()
 

@@ -348,10 +348,6 @@ class Stream(Collection):
             return super().estimate_content(summary, left)
         return max(summary.content_bytes - (summary.count - left) * _PENDING_RECORD_BYTES, 0)
 
-    @classmethod
-    def is_estimate_reliable(cls, summary: Summary) -> bool:
-        return not summary.removals or is_group_removal(summary.removals)
-
     def shorten(self, index: int, count: int, *, by: int) -> None:
         """Removes the pending entries of a group or consumer first, and its own record last."""
         if not index:

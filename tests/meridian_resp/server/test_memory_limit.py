@@ -392,18 +392,17 @@ async def test_elements_that_were_removed_before_a_restart_do_not_count(
         assert await live.ask("SET a 1", "EXISTS k") == b"+OK\r\n:1\r\n"
 
 
-async def test_entries_count_although_a_restart_has_interrupted_the_removal_of_a_group(
+async def test_the_consumers_of_a_group_that_was_removed_before_a_restart_do_not_count(
     autojump_clock: object,
 ) -> None:
     first = SimulatedServer().open()
     client = first.connect()
-    first.ask(client, *long_removal("stream")[0], "XGROUP CREATE k g 0")
-    for _ in range(45):
-        first.ask(client, "XREADGROUP GROUP g c COUNT 100 STREAMS k >")
+    first.ask(client, "XGROUP CREATE k g 0 MKSTREAM")
+    first.ask(client, *[f"XGROUP CREATECONSUMER k g {number:0500}" for number in range(4500)])
     assert first.ask(client, "XGROUP DESTROY k g") == b":1\r\n"
     async with serving(files=first.files.process_clone(), maxmemory_bytes=1_000_000) as server:
         await trio.sleep(5)
-        assert await LiveClient(server.io.connect()).ask("SET a 1") == OOM
+        assert await LiveClient(server.io.connect()).ask("SET a 1") == b"+OK\r\n"
 
 
 def test_elements_in_memory_count_during_a_removal() -> None:
