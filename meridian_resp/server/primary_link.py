@@ -375,7 +375,7 @@ class PrimaryLink:
 
     async def _follow(self, link: _Link, source: Source, resources: ExitStack) -> None:
         settings, position = self._settings, self._numbered.position or self._own_position(link)
-        own_port = settings.tls_port if settings.tls_replication else settings.port
+        own_port = (settings.tls_replication and settings.tls_port) or settings.port
         options = {
             b"listening-port": b"%d" % (settings.replica_announce_port or own_port),
             b"capa": ALL_TYPES,

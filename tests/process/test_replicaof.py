@@ -303,6 +303,8 @@ def test_meridian_replicates_meridian_with_a_user_and_tls(
     assert writer.value("WAIT", 1, 0) == 1
     linked.assert_equal()
     assert information(writer, "stats")["sync_full"] == "1"
+    # The replica has no TLS port. Sentinel connects to the port that it announces.
+    assert f",port={linked.replica.address.port}," in information(writer, "replication")["slave0"]
 
 
 @pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
