@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import signal
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +20,14 @@ from storage.filenames import UNFINISHED
 from storage.keys import metadata_key
 from storage.roll_forward import LoggedBatch, roll_forward
 from tests.harness.recorded_syncs import RecordedSyncs
-from tests.harness.server_process import launch
+from tests.harness.server_process import launch, running
 from tests.tools.ctl.commands.test_wal import add_segments
-from tests.tools.ctl.transfers import ctl, url_of
+from tests.tools.ctl.test_backup import back_up
+from tests.tools.ctl.transfers import client_of, ctl, url_of
 from tools.connection import Connection, Request
 from tools.ctl.__main__ import main
 from tools.ctl.backup.files import read_manifest
+from tools.ctl.output import Failure
 from tools.ctl.transfer.source import connect_source, latest_offset, parse_url
 
 Capture = pytest.CaptureFixture[str]
@@ -189,6 +193,32 @@ def test_a_backup_never_joins_the_parts_of_two_clusters(
     open_as(monkeypatch, ("one", 0, 99), ("other", 100, 16383))
     assert ctl(single, "backup", tmp_path / "b") == 1
     assert "belongs to another server or cluster" in capsys.readouterr().err
+
+
+@pytest.mark.process
+@pytest.mark.slow
+@pytest.mark.parametrize("has_data", [True, False], ids=["same directory", "empty directory"])
+def test_a_backup_continues_after_a_restart_only_if_the_server_still_has_its_data(
+    tmp_path: Path, has_data: bool
+) -> None:
+    values = {f"key{number}": bytes([number]) * 100_000 for number in range(20)}
+    with ExitStack() as stack:
+        server = stack.enter_context(running(tmp_path / "data"))
+        stack.enter_context(client_of(server.port)).mset(values)
+
+        def restart_once() -> None:
+            if server.process.poll() is None:
+                server.stop(signal.SIGKILL)
+                directory = tmp_path / ("data" if has_data else "empty")
+                stack.enter_context(running(directory, port=server.port))
+
+        if has_data:
+            assert "retry" in back_up(server.port, tmp_path / "b", restart_once)
+            (part,) = read_manifest(str(tmp_path / "b")).parts
+            assert sum(part.counts.keys) == len(values)
+        else:
+            with pytest.raises(Failure, match="has lost writes"):
+                back_up(server.port, tmp_path / "b", restart_once)
 
 
 def test_a_part_with_slots_that_are_saved_already_is_opened_again(

@@ -47,6 +47,10 @@ _PIPELINE_BYTES_MAX: Final = 8 << 20
 _EMPTY_BLOCK: Final = msgspec.msgpack.encode([])
 #: Only the leader of slot 0 makes sure that it has the definitions of all nodes.
 _UNCONFIRMED: Final = "slot 0 is not served, so the newest functions and indexes may be missing"
+_LOST_WRITES: Final = (
+    "the server has lost writes since the backup began, or its address now belongs to another"
+    " server. Check its data directory, and keep your earlier backups"
+)
 
 
 class Fetching:
@@ -177,6 +181,9 @@ class Fetching:
         self._first = self._first or opened
         if opened.cluster != self._first.cluster:
             raise Failure("the address now belongs to another server or cluster")
+        first_log, log = self._first.log, opened.log
+        if first_log and log and log.position.end_offset < first_log.position.end_offset:
+            raise Failure(_LOST_WRITES)
         if not opened.cluster:
             self._first = opened  # the libraries must be of the same time as the only part
         repeated = other_slots([self._missing(), other_slots([opened.slots])])
