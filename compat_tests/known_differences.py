@@ -899,6 +899,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Each partition elects its leader.",
     ),
     KnownDifference(
+        "cluster-role",
+        "ROLE, INFO replication and SYNC on a node that CLUSTER NODES shows as `slave`",
+        "report a replica of one master; SYNC sends the keys of that master",
+        "report a master; SYNC is refused",
+        "The node has copies of partitions with different leaders, and a snapshot has only the "
+        "slots that a node leads.",
+    ),
+    KnownDifference(
         "cluster-nodes",
         "CLUSTER NODES, SLOTS, SHARDS, INFO, MYID, MYSHARDID, LINKS",
         "ids of 40 random digits; an empty address until another node reports it; MYSHARDID since "

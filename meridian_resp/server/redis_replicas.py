@@ -67,6 +67,10 @@ _NO_STREAM: Final = (
     "ERR A cluster node sends a snapshot of its slots, but no stream of writes. Stop the programs"
     " that write, then use meridian-ctl export or redis-cli --cluster backup"
 )
+_NO_SLOTS: Final = (
+    "ERR This node is a replica and leads no slots, so its snapshot would have no keys. Use"
+    " meridian-ctl backup or redis-cli --cluster backup"
+)
 _OTHER_SLOTS: Final = (
     "TRYAGAIN The slots that this node leads have changed since this client connected, or are"
     " changing. Connect again, and repeat the backup of all nodes"
@@ -183,12 +187,15 @@ class RedisReplicas:
         if self._context.settings.replicaof is not None and not state.is_rdb_only:
             raise CommandError(_NO_CHAIN)
         require_current(self._context)
-        is_in_cluster = self._context.server.cluster is not None
+        port = self._context.server.cluster
+        is_in_cluster = port is not None
         # Redis sends SYNC after a refused PSYNC.
         if is_in_cluster and (state.is_psync or state.is_server) and not state.is_rdb_only:
             raise CommandError(_NO_STREAM)
-        if is_in_cluster:
+        if port is not None:
             self._check_slots(session)
+            if state.wants_keys and picture(port, 0).own.master is not None:
+                raise CommandError(_NO_SLOTS)
         replica = _Replica(session, state, has_stream=not (is_in_cluster or state.is_rdb_only))
         self._replicas[session] = replica
         session.is_replica, session.outlet = True, self

@@ -234,6 +234,11 @@ def test_redis_cli_creates_a_cluster_with_replicas(tmp_path: Path) -> None:
         assert redis_cli("check", address(nodes[0])).count("replicates ") == 3
         for row in document(nodes[0], "NODES"):
             assert row["holds"] > 50 and bool(row["leads"]) == (row["replicates"] is None)
+        replica = next(node for node in nodes if b"myself,slave" in node.ask("CLUSTER NODES"))
+        command = ["redis-cli", "-p", str(replica.port)]
+        keys = subprocess.run([*command, "--rdb", "-"], capture_output=True, check=False)
+        assert keys.returncode and b"its snapshot would have no keys" in keys.stderr
+        subprocess.run([*command, "--functions-rdb", tmp_path / "functions.rdb"], check=True)
 
 
 def test_oversized_partitions_are_split(tmp_path: Path) -> None:
