@@ -113,7 +113,7 @@ def test_a_key_of_any_bytes_has_the_same_slot(cluster: Both) -> None:
         "READWRITE x", "SELECT 0", "SELECT 1", "SELECT 99", "SELECT x", "SWAPDB 0 1", "MOVE a 1",
         "COPY {a}1 {a}2 DB 1", "COPY {a}1 {a}2 DB 0", "COPY a b", "MGET a b", "MSET a 1 b 2",
         "RENAME a b", "DEL a b", "DEL {a}1 {a}2", "EXISTS a a", "OBJECT ENCODING a", "WATCH a b",
-        "RANDOMKEY", "DBSIZE", "SCAN 0",
+        "RANDOMKEY", "DBSIZE", "SCAN 0", "SORT a BY w*", "SORT a BY nosort", "SORT_RO a GET #",
     ],
     ids=str,
 )  # fmt: skip

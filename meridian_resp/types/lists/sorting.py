@@ -170,7 +170,7 @@ def _read_options(context: Context, arguments: list[bytes], *, may_store: bool) 
         is_pattern = option == b"GET" or (option == b"BY" and _has_star(values[0]))
         if is_pattern and context.settings.cluster_enabled:
             # The keys that a pattern names may be on other nodes.
-            raise CommandError(f"ERR {option.decode()} option of SORT denied in cluster mode.")
+            raise CommandError(f"ERR {option.decode()} option of SORT denied in Cluster mode.")
         if is_pattern and not may_read_all:
             raise CommandError(
                 f"ERR {option.decode()} option of SORT denied due to insufficient ACL permissions."
