@@ -829,6 +829,21 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "Any client can use any node. Cluster clients connect to the right node by CLUSTER SLOTS.",
     ),
     KnownDifference(
+        "cluster-readonly",
+        "READONLY with cluster-redirects yes",
+        "a replica serves all reads",
+        "a follower answers MOVED to transactions, WATCH, scripts, XREAD BLOCK, and reads that "
+        "need long work, such as loading a large collection",
+        "Only the leader runs these. Cluster clients follow the redirection.",
+    ),
+    KnownDifference(
+        "cluster-blocked",
+        "a blocked client whose slot moves, with cluster-redirects yes",
+        "answers MOVED",
+        "forwards the command to the new leader, and the client keeps waiting",
+        "The client gets its element without an error.",
+    ),
+    KnownDifference(
         "cluster-several-slots",
         "MGET, JSON.MGET, MSET, DEL, UNLINK, EXISTS, TOUCH with keys of several slots; KEYS, "
         "SCAN, RANDOMKEY",
@@ -848,8 +863,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "cluster-pubsub",
         "SSUBSCRIBE, SPUBLISH on a node of a cluster",
-        "answer MOVED if another node has the slot of the channel",
-        "work on any node, and reach the subscribers of all nodes",
+        "answer MOVED if another node has the slot of the channel, and CROSSSLOT for channels of "
+        "several slots",
+        "work on any node and for any slots, and reach the subscribers of all nodes",
         "Any client can use any node.",
     ),
     KnownDifference(
