@@ -32,7 +32,7 @@ if something is wrong:
   meridian-ctl status                          problems first, then figures
   meridian-ctl nodes                           which nodes of the cluster are alive
   meridian-ctl repair                          compare the copies in a cluster, replace wrong ones
-  meridian-ctl verify data                     check every byte of a stopped server's directory
+  meridian-ctl verify data                     check all data in a stopped server's directory
   meridian-ctl sstable repair data/table_0000000012.sst
   meridian-ctl wal history archive data        find the time of a FLUSHALL; wal restore undoes it
   meridian-ctl recover --accept-loss 8c6f      continue without a node whose disk is lost

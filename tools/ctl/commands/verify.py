@@ -1,4 +1,4 @@
-"""`meridian-ctl verify DIR`: checks every byte of a data directory, or of a backup (backup.py).
+"""`meridian-ctl verify DIR`: checks a data directory, or a backup (backup.py).
 
 Checks the manifest, all tables that it lists (checksums, key order, filter and counts), and that
 the log is complete up to its durable offset. On a cluster node it also checks the id and the
@@ -22,7 +22,7 @@ from storage.batch_format import decode_batch
 from storage.entry_format import EntryKind, decode_effects, decode_header, decode_payload
 from storage.errors import StorageError
 from storage.filenames import LOCK, FileKind, parse_name, table_name
-from storage.group_logs import has_entries
+from storage.group_logs import GroupLogs, has_entries
 from storage.manifest.log import ManifestState, read_manifest
 from storage.os_files import path_exists
 from storage.sstable.metadata import TableMetadata
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 def add(commands: Commands) -> None:
-    verify = add_command(commands, "verify", run, "check every byte of a data directory or backup")
+    verify = add_command(commands, "verify", run, "check all data of a directory or backup")
     verify.add_argument("directory", help="a backup, or the data directory of a stopped server")
 
 
@@ -67,8 +67,10 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
         for line in chain(check(files), check_cluster(options.directory)):
             damaged += line.data["ok"] is False
             yield line
-    if damaged:
-        raise Failure(f"{options.directory}: {plural(damaged, 'damaged file')}")
+        if damaged:
+            raise Failure(f"{options.directory}: {plural(damaged, 'damaged file')}")
+        for note in _notes(files):
+            yield Line(f"note: {note}", {"event": "note", "text": note})
     yield Line("everything is intact", {"intact": True})
 
 
@@ -148,3 +150,20 @@ def verdict(name: str, error: Exception) -> Line:
     """Returns the line of a damaged file."""
     text = str(error) if isinstance(error, StorageError) else f"{name}: {error}"
     return Line(f"DAMAGED  {text}", {"file": name, "ok": False, "damage": str(error)})
+
+
+def _notes(files: FileSystem) -> Iterator[str]:
+    """Says what the check of an intact directory has left out."""
+    state = read_manifest(files)
+    log = log_state(state)
+    parsed = filter(None, map(parse_name, files.names()))
+    if older := sum(kind is FileKind.SEGMENT and n < log.first_number for kind, n in parsed):
+        yield f"did not read {plural(older, 'older log segment')}, whose writes are in the tables"
+    if files.exists(DIRECTORY_NAME):
+        return
+    payloads = (one for segment in LogReader(files, log).segments() for one in segment.payloads())
+    if GroupLogs(state.values).is_used or any(map(has_entries, payloads)):
+        yield (
+            f"this data is from a cluster node, but the directory {DIRECTORY_NAME} with its id is"
+            " missing. Without that, a node on this data cannot return to its cluster"
+        )

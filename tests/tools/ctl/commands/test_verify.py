@@ -15,8 +15,12 @@ import pytest
 from cluster.journal.state_directory import cluster_files, open_state
 from storage.errors import DirectoryLockedError
 from storage.filenames import CURRENT, LOCK
+from storage.group_logs import encode_values
+from storage.manifest.edit import VersionEdit
+from storage.manifest.log import open_manifest, read_manifest
 from storage.os_files import OsFileSystem
 from storage.wal.format import HEADER_BYTES
+from storage.wal.log_state import LogState, log_edit, log_state
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
     LAST_SEGMENT,
@@ -83,6 +87,23 @@ def test_the_files_of_a_cluster_node_are_checked(
         path.unlink()
     assert main(["verify", str(tmp_path)]) == 1
     assert f"DAMAGED  cluster/{pattern[:4]}" in capsys.readouterr().out
+
+
+def test_a_copy_of_a_node_without_its_id_and_older_segments_get_notes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["verify", str(make_directory(tmp_path))]) == 0
+    assert "note" not in capsys.readouterr().out
+    files = OsFileSystem(str(tmp_path))
+    offset = log_state(read_manifest(files)).durable_offset
+    manifest = open_manifest(files)
+    manifest.append(log_edit(LogState(2, offset, offset)))
+    manifest.append(VersionEdit(values=encode_values([], dropped=[1])))
+    manifest.close()
+    assert main(["verify", str(tmp_path)]) == 0
+    printed = capsys.readouterr().out
+    assert "note: did not read 1 older log segment," in printed
+    assert "note: this data is from a cluster node" in printed
 
 
 def test_an_unreadable_cluster_directory_is_not_skipped(
