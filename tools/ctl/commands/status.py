@@ -26,7 +26,7 @@ HANDOVER_S = 0.3
 def add(commands: Commands) -> None:
     add_command(commands, "status", run, "the state of the server and its cluster, problems first")
     health = add_command(
-        commands, "health", run_health, "exit with 0 if the server can read and write all keys"
+        commands, "health", run_health, "exit with 0 if storage works and all keys are served"
     )
     health.add_argument(
         "--cluster",
