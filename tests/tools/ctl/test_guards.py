@@ -19,15 +19,18 @@ from meridian_resp.transfer.psync import LinkError
 from storage.filenames import UNFINISHED
 from storage.keys import metadata_key
 from storage.roll_forward import LoggedBatch, roll_forward
+from tests.harness.cluster_processes import ClusterProcess
 from tests.harness.recorded_syncs import RecordedSyncs
 from tests.harness.server_process import launch, running
 from tests.tools.ctl.commands.test_wal import add_segments
 from tests.tools.ctl.test_backup import back_up
-from tests.tools.ctl.transfers import client_of, ctl, url_of
-from tools.connection import Connection, Request
+from tests.tools.ctl.transfers import client_of, ctl, emptied, url_of
+from tools.connection import Address, Connection, Request
 from tools.ctl.__main__ import main
 from tools.ctl.backup.files import read_manifest
 from tools.ctl.output import Failure
+from tools.ctl.progress import Pace
+from tools.ctl.transfer.server import Server
 from tools.ctl.transfer.source import connect_source, latest_offset, parse_url
 
 Capture = pytest.CaptureFixture[str]
@@ -253,6 +256,38 @@ def test_a_server_that_evicts_does_not_follow(
     evicting()
     assert ctl(single, "import", "--follow", "redis://127.0.0.1:1") == 1
     assert "may evict keys" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("saving", "loading"), [("backup", "restore"), ("export", "import")])
+def test_a_server_that_becomes_a_writable_replica_fails_the_tool(
+    single: redis.Redis, tmp_path: Path, monkeypatch: Patch, saving: str, loading: str
+) -> None:
+    def demote(request: Request, answer: Any) -> Any:
+        if b"key" in request:
+            single.replicaof("127.0.0.1", 1)
+        return answer
+
+    single.set("key", 1)
+    assert ctl(single, saving, tmp_path / "saved") == 0
+    single.config_set("replica-read-only", "no")
+    intercept(monkeypatch, demote)
+    try:
+        assert ctl(single, loading, "--replace", tmp_path / "saved") == 1
+    finally:
+        single.replicaof("NO", "ONE")
+        single.config_set("replica-read-only", "yes")
+
+
+def test_a_scan_fails_if_the_node_begins_to_redirect(nodes: list[ClusterProcess]) -> None:
+    """Its SCAN then ends without an error after the node's own keys."""
+    with emptied(nodes[0].port) as client, Connection(Address(port=nodes[0].port)) as connection:
+        server = Server(connection, Pace())
+        client.config_set("cluster-redirects", "yes")
+        try:
+            with pytest.raises(Failure, match="does not forward"):
+                list(server.scan(0))
+        finally:
+            client.config_set("cluster-redirects", "no")
 
 
 def test_an_index_is_replaced_only_on_request(

@@ -661,6 +661,22 @@ def test_following_fails_if_the_server_has_become_a_replica(
         assert "is a replica" in process.stderr.read()
 
 
+def test_following_fails_if_the_server_has_begun_to_evict(
+    old: redis.Redis, single: redis.Redis
+) -> None:
+    old.mset({f"key{n}": bytes(100_000) for n in range(60)})
+    with following(old, single) as process:
+        wait_following(process)
+        single.config_set("maxmemory", "2mb", "maxmemory-policy", "allkeys-lru")
+        try:
+            wait_until(lambda: single.dbsize() < 60, 30, "an eviction")
+            process.send_signal(signal.SIGINT)
+            assert process.wait(30) == 1
+        finally:
+            single.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+        assert "the server has evicted" in process.stderr.read()
+
+
 def test_a_server_does_not_import_itself(single: redis.Redis) -> None:
     """Its snapshot would replace newer writes, and --follow would repeat each write forever."""
     with following(single, single) as process:

@@ -139,6 +139,7 @@ class Restoring:
         for code in manifest.libraries.values():
             server.call("FUNCTION", "LOAD", "REPLACE", code)
         self._restore_indexes()
+        server.require_primary()
         if (evicted := server.evicted_keys() - evicted) > 0:
             raise Failure(f"the server has evicted {plural(evicted, 'key')}; raise maxmemory")
         wanted = manifest.keys - self._unwanted

@@ -115,6 +115,7 @@ def _import_file(
             yield from work.check()
         with explained("The import is incomplete. Run it again with --replace"):
             summary = yield from work.run()
+            server.require_primary()
         try:
             yield summary
         finally:  # missing keys matter more than a failed output
@@ -146,7 +147,7 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
         tempfile.TemporaryFile() as file,
         Backlog(source, file, options.backlog_max << 20, "--backlog-max") as backlog,
     ):
-        work = Import(server, snapshot, holds_expiry=True)
+        work, before = Import(server, snapshot, holds_expiry=True), server.evicted_keys()
         with explained("Nothing was imported"):
             latest_offset(source)  # a missing permission must not show only at the switch
             yield from work.check()
@@ -173,6 +174,11 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
         consequence = f"Following had already failed: {loss}. {advice}" if loss else advice
         with explained(consequence), server.durable_writes():
             yield from release(server)
+        if (evicted := server.evicted_keys() - before) > 0:
+            raise Failure(
+                f"the server has evicted {plural(evicted, 'key')} during the import. Set"
+                " maxmemory-policy to noeviction, empty it with FLUSHALL, and start again"
+            )
         if loss:
             raise Failure(loss)
         following.require_no_later_write()

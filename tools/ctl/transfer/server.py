@@ -70,18 +70,21 @@ class Server:
         has_limit = self._option("maxmemory") != b"0"
         self.may_evict = has_limit and self._option("maxmemory-policy") != b"noeviction"
         if self.is_cluster:
-            if self._option("cluster-redirects") == b"yes":
-                raise Failure(
-                    f"{connection.address} does not forward requests to other nodes. Run"
-                    " `meridian-ctl config set cluster-redirects no` on it first. With workers,"
-                    " use their shared port"
-                )
+            self._require_forwarding()
             self.call("CONSISTENCY", "QUORUM")
         seconds, microseconds = map(as_bytes, as_list(self.call("TIME")))
         self._clock_offset_s = int(seconds) + int(microseconds) / 1e6 - time.monotonic()
 
     def _option(self, name: str) -> bytes:
         return as_bytes(as_list(self.call("CONFIG", "GET", name))[-1])
+
+    def _require_forwarding(self) -> None:
+        if self._option("cluster-redirects") == b"yes":
+            raise Failure(
+                f"{self.connection.address} does not forward requests to other nodes. Run"
+                " `meridian-ctl config set cluster-redirects no` on it first. With workers,"
+                " use their shared port"
+            )
 
     def key_bytes_max(self) -> int:
         return int(self._option("key-size-max-bytes"))
@@ -213,6 +216,8 @@ class Server:
         cursor = b"0"
         while True:
             following, keys = as_list(self.call("SCAN", cursor, "COUNT", _SCAN_COUNT))
+            if self.is_cluster:
+                self._require_forwarding()  # otherwise SCAN has skipped the keys of other nodes
             if keys:
                 yield [as_bytes(key) for key in as_list(keys)]
             if (cursor := as_bytes(following)) == b"0":
