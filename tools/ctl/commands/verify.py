@@ -62,14 +62,15 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
     kinds = {parsed[0] for name in files.names() if (parsed := parse_name(name)) is not None}
     if not kinds & {FileKind.CURRENT, FileKind.SEGMENT, FileKind.TABLE}:
         raise Failure(f"{options.directory} is not a data directory of Meridian")
-    damaged = 0
+    damaged, has_id = 0, False
     with files.shared_lock(LOCK):
         for line in chain(check(files), check_cluster(options.directory)):
             damaged += line.data["ok"] is False
+            has_id |= line.data.get("file") == DIRECTORY_NAME
             yield line
         if damaged:
             raise Failure(f"{options.directory}: {plural(damaged, 'damaged file')}")
-        for note in _notes(files):
+        for note in _notes(files, has_id=has_id):
             yield Line(f"note: {note}", {"event": "note", "text": note})
     yield Line("everything is intact", {"intact": True})
 
@@ -89,11 +90,13 @@ def check(files: FileSystem) -> Iterator[Line]:
 
 
 def check_cluster(directory: str) -> Iterator[Line]:
+    """Yields nothing if the directory has neither the id of a node nor a journal."""
     path = os.path.join(directory, DIRECTORY_NAME)
     if not path_exists(path):
         return
     try:
-        check_state(open_directory(path))
+        if check_state(open_directory(path)) is None:
+            return
     except (StorageError, OSError) as error:
         yield verdict(DIRECTORY_NAME, error)
     else:
@@ -152,18 +155,18 @@ def verdict(name: str, error: Exception) -> Line:
     return Line(f"DAMAGED  {text}", {"file": name, "ok": False, "damage": str(error)})
 
 
-def _notes(files: FileSystem) -> Iterator[str]:
+def _notes(files: FileSystem, *, has_id: bool) -> Iterator[str]:
     """Says what the check of an intact directory has left out."""
     state = read_manifest(files)
     log = log_state(state)
     parsed = filter(None, map(parse_name, files.names()))
     if older := sum(kind is FileKind.SEGMENT and n < log.first_number for kind, n in parsed):
         yield f"did not read {plural(older, 'older log segment')}, whose writes are in the tables"
-    if files.exists(DIRECTORY_NAME):
+    if has_id:
         return
     payloads = (one for segment in LogReader(files, log).segments() for one in segment.payloads())
     if GroupLogs(state.values).is_used or any(map(has_entries, payloads)):
         yield (
-            f"this data is from a cluster node, but the directory {DIRECTORY_NAME} with its id is"
-            " missing. Without that, a node on this data cannot return to its cluster"
+            f"this data is from a cluster node, but the subdirectory `{DIRECTORY_NAME}` is missing"
+            " or empty. A node needs it to return to its cluster. A safety copy never has it"
         )

@@ -104,6 +104,12 @@ def test_a_copy_of_a_node_without_its_id_and_older_segments_get_notes(
     printed = capsys.readouterr().out
     assert "note: did not read 1 older log segment," in printed
     assert "note: this data is from a cluster node" in printed
+    (tmp_path / "cluster").mkdir()
+    assert main(["verify", str(tmp_path)]) == 0
+    assert capsys.readouterr().out == printed
+    open_state(cluster_files(str(tmp_path)), Random(1)).journal.close()
+    assert main(["verify", str(tmp_path)]) == 0
+    assert "from a cluster node" not in capsys.readouterr().out
 
 
 def test_an_unreadable_cluster_directory_is_not_skipped(
