@@ -918,7 +918,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "cluster-role",
         "ROLE, INFO replication and SYNC on a node that CLUSTER NODES shows as `slave`",
         "report a replica of one master; SYNC sends the keys of that master",
-        "report a master; SYNC is refused",
+        "report a master; SYNC is refused unless it asks only for functions",
         "The node has copies of partitions with different leaders, and a snapshot has only the "
         "slots that a node leads.",
     ),

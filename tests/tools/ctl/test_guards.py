@@ -220,7 +220,7 @@ def test_a_backup_continues_after_a_restart_only_if_the_server_still_has_its_dat
             (part,) = read_manifest(str(tmp_path / "b")).parts
             assert sum(part.counts.keys) == len(values)
         else:
-            with pytest.raises(Failure, match="has lost writes"):
+            with pytest.raises(Failure, match="may have lost writes"):
                 back_up(server.port, tmp_path / "b", restart_once)
 
 

@@ -48,8 +48,8 @@ _EMPTY_BLOCK: Final = msgspec.msgpack.encode([])
 #: Only the leader of slot 0 makes sure that it has the definitions of all nodes.
 _UNCONFIRMED: Final = "slot 0 is not served, so the newest functions and indexes may be missing"
 _LOST_WRITES: Final = (
-    "the server has lost writes since the backup began, or its address now belongs to another"
-    " server. Check its data directory, and keep your earlier backups"
+    "the server's log is shorter than when the backup began, so it may have lost writes. Check"
+    " its address and its data directory, and keep your earlier backups"
 )
 
 
