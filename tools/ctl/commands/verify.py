@@ -62,15 +62,15 @@ def run(options: argparse.Namespace) -> Iterator[Line]:
     kinds = {parsed[0] for name in files.names() if (parsed := parse_name(name)) is not None}
     if not kinds & {FileKind.CURRENT, FileKind.SEGMENT, FileKind.TABLE}:
         raise Failure(f"{options.directory} is not a data directory of Meridian")
-    damaged, has_id = 0, False
+    damaged = 0
     with files.shared_lock(LOCK):
-        for line in chain(check(files), check_cluster(options.directory)):
+        node_lines = list(check_cluster(options.directory))
+        for line in chain(check(files), node_lines):
             damaged += line.data["ok"] is False
-            has_id |= line.data.get("file") == DIRECTORY_NAME
             yield line
         if damaged:
             raise Failure(f"{options.directory}: {plural(damaged, 'damaged file')}")
-        for note in _notes(files, has_id=has_id):
+        for note in _notes(files, has_id=bool(node_lines)):
             yield Line(f"note: {note}", {"event": "note", "text": note})
     yield Line("everything is intact", {"intact": True})
 
@@ -156,7 +156,7 @@ def verdict(name: str, error: Exception) -> Line:
 
 
 def _notes(files: FileSystem, *, has_id: bool) -> Iterator[str]:
-    """Says what the check of an intact directory has left out."""
+    """Yields notes on unread segments and on a missing node id. The files must be intact."""
     state = read_manifest(files)
     log = log_state(state)
     parsed = filter(None, map(parse_name, files.names()))
@@ -165,8 +165,8 @@ def _notes(files: FileSystem, *, has_id: bool) -> Iterator[str]:
     if has_id:
         return
     payloads = (one for segment in LogReader(files, log).segments() for one in segment.payloads())
-    if GroupLogs(state.values).is_used or any(map(has_entries, payloads)):
+    if GroupLogs(state.values).logs or any(map(has_entries, payloads)):
         yield (
-            f"this data is from a cluster node, but the subdirectory `{DIRECTORY_NAME}` is missing"
-            " or empty. A node needs it to return to its cluster. A safety copy never has it"
+            "this data is from a cluster node, but the node's id (cluster/node) is missing. The"
+            " node cannot return to its cluster without it. This is normal for a safety copy"
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import shutil
 from argparse import Namespace
 from pathlib import Path
 from random import Random
@@ -15,12 +16,15 @@ import pytest
 from cluster.journal.state_directory import cluster_files, open_state
 from storage.errors import DirectoryLockedError
 from storage.filenames import CURRENT, LOCK
+from storage.group_log import GroupLog
 from storage.group_logs import encode_values
+from storage.group_state import GroupState
 from storage.manifest.edit import VersionEdit
 from storage.manifest.log import open_manifest, read_manifest
 from storage.os_files import OsFileSystem
 from storage.wal.format import HEADER_BYTES
 from storage.wal.log_state import LogState, log_edit, log_state
+from tests.harness.cluster_processes import cluster_of, wait_until
 from tests.tools.ctl.directories import (
     FIRST_SEGMENT,
     LAST_SEGMENT,
@@ -89,8 +93,9 @@ def test_the_files_of_a_cluster_node_are_checked(
     assert f"DAMAGED  cluster/{pattern[:4]}" in capsys.readouterr().out
 
 
-def test_a_copy_of_a_node_without_its_id_and_older_segments_get_notes(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize("has_partition", [False, True])
+def test_older_segments_and_partitions_without_a_node_id_get_notes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], has_partition: bool
 ) -> None:
     assert main(["verify", str(make_directory(tmp_path))]) == 0
     assert "note" not in capsys.readouterr().out
@@ -98,18 +103,33 @@ def test_a_copy_of_a_node_without_its_id_and_older_segments_get_notes(
     offset = log_state(read_manifest(files)).durable_offset
     manifest = open_manifest(files)
     manifest.append(log_edit(LogState(2, offset, offset)))
-    manifest.append(VersionEdit(values=encode_values([], dropped=[1])))
+    logs = [GroupLog(2, GroupState())] if has_partition else []
+    manifest.append(VersionEdit(values=encode_values(logs, dropped=[1])))
     manifest.close()
     assert main(["verify", str(tmp_path)]) == 0
     printed = capsys.readouterr().out
     assert "note: did not read 1 older log segment," in printed
-    assert "note: this data is from a cluster node" in printed
-    (tmp_path / "cluster").mkdir()
-    assert main(["verify", str(tmp_path)]) == 0
-    assert capsys.readouterr().out == printed
-    open_state(cluster_files(str(tmp_path)), Random(1)).journal.close()
-    assert main(["verify", str(tmp_path)]) == 0
-    assert "from a cluster node" not in capsys.readouterr().out
+    assert ("from a cluster node" in printed) == has_partition
+
+
+@pytest.mark.process
+@pytest.mark.slow
+def test_a_node_that_has_not_flushed_gets_a_note_if_its_id_is_missing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def has_note() -> bool:
+        assert main(["verify", str(node.directory)]) == 0
+        return "the node's id (cluster/node) is missing" in capsys.readouterr().out
+
+    with cluster_of(tmp_path, 1) as (node,):
+        assert main(["--server", f":{node.port}", "form"]) == 0
+        wait_until(lambda: node.ask("SET key 1") == b"+OK", 30, "a write")
+        node.kill()
+    assert not has_note()
+    shutil.rmtree(node.directory / "cluster")
+    assert has_note()
+    (node.directory / "cluster").mkdir()
+    assert has_note()
 
 
 def test_an_unreadable_cluster_directory_is_not_skipped(
