@@ -178,7 +178,6 @@ def _follow(options: argparse.Namespace, source: Source, snapshot: BinaryIO) -> 
             raise Failure(
                 f"the server has evicted {plural(evicted, 'key')} during the import. Set"
                 " maxmemory-policy to noeviction, empty the server with FLUSHALL, and start again"
-                + (f". Following has failed too: {following.interruption}" if loss else "")
             )
         if loss:
             raise Failure(loss)
