@@ -316,6 +316,9 @@ def test_keys_of_a_moved_partition_return_from_a_safety_copy(
         assert ctl(rescue, "form") == 0
         wait_until(lambda: not moved - served_slots(rescue), 60, "the copy is served")
         assert ctl(rescue, "backup", "--skip-unserved", saved) == 3
+        assert ctl(rescue, "export", str(tmp_path / "dump.rdb")) == 0
+        unassigned = len(ALL_SLOTS - served_slots(rescue))
+        assert f"no keys of {unassigned} unassigned slots" in capfd.readouterr().out
     (tmp_path / "new").mkdir()
     with cluster_of(tmp_path / "new", 1, options=OPTIONS) as (new,):
         assert ctl(new, "form") == 0

@@ -16,7 +16,7 @@ import pytest
 import redis
 
 from compat_tests.ports import free_port
-from tests.harness.cluster_processes import wait_until
+from tests.harness.cluster_processes import cluster_of, wait_until
 from tests.harness.server_process import PATIENCE_S, running
 from tests.tools.answering_server import answering_server
 from tests.tools.ctl.test_rdb_files import file_of
@@ -101,6 +101,22 @@ def test_an_export_says_that_it_lacks_the_indexes(
     single.execute_command("FT.CREATE books SCHEMA title TEXT")
     assert ctl(single, "export", tmp_path / "with") == 0
     assert "leaves out the search indexes" in capsys.readouterr().out
+
+
+def test_a_node_outside_any_cluster_does_not_replace_an_export_with_an_empty_one(
+    tmp_path: Path, capsys: Capture
+) -> None:
+    (path := tmp_path / "dump.rdb").write_bytes(b"earlier")
+    with cluster_of(tmp_path, 1) as (node,), client_of(node.port) as client:
+        assert ctl(client, "export", "--replace", path) == 1
+        assert "belongs to no cluster" in capsys.readouterr().err
+        assert path.read_bytes() == b"earlier"
+        assert ctl(client, "form") == 0
+        assert ctl(client, "export", "--replace", path) == 0
+        assert "unassigned" not in capsys.readouterr().out
+        client.execute_command("ACL SETUSER default -cluster|info")
+        assert ctl(client, "export", "--replace", path) == 0
+        assert "going on without checking" in capsys.readouterr().err
 
 
 def test_an_export_asks_for_functions_when_the_node_serves_keys(single: redis.Redis) -> None:

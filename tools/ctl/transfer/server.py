@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Final
 
-from cluster.slots import SlotSet, slot_of
+from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.transfer.backups import OUTDATED_REPLICA
 from meridian_resp.transfer.psync import LinkError
 from meridian_resp.transfer.rdb import RdbError
@@ -182,6 +182,29 @@ class Server:
         """Raises Failure for a replica without a link."""
         if self.info("replication").get("master_link_status") == "down":
             raise Failure(OUTDATED_REPLICA)
+
+    def count_unassigned_slots(self) -> int:
+        """Waits for the cluster map. Returns 0 for a single server.
+
+        If the server refuses CLUSTER INFO, it prints a remark and returns 0.
+
+        Raises:
+            Failure: the node is in no cluster. Its SCAN would look like that of an empty one.
+        """
+        if not self.is_cluster:
+            return 0
+        self.call("SCAN", 0, "COUNT", 1)  # CLUSTERDOWN while a node starts or joins
+        try:
+            fields = parse_info(as_bytes(self.call("CLUSTER", "INFO")).decode("utf-8", "replace"))
+        except ErrorReply as error:
+            print_remark(f"going on without checking that the cluster has all slots: {error}")
+            return 0
+        if fields.get("meridian_map_epoch") == "0":
+            raise Failure(
+                f"{self.connection.address} belongs to no cluster, so it has no keys. Name a"
+                " member with --server"
+            )
+        return SLOT_COUNT - int(fields["cluster_slots_assigned"])
 
     def evicted_keys(self) -> int:
         """Returns the number of evictions. In a cluster, it counts only those of this node."""

@@ -196,7 +196,10 @@ def export(
     writer, ticker, count = RdbWriter(file), Ticker(server.pace), 0
     has_documents = False
     server.require_current()
-    databases = server.used_databases()  # first, because it waits for the cluster map
+    if unassigned := server.count_unassigned_slots():
+        note = f"the export has no keys of {plural(unassigned, 'unassigned slot')}"
+        yield Line(f"note: {note}", {"event": "note", "text": note})
+    databases = server.used_databases()  # before the functions, which come with the cluster map
     writer.add_libraries(as_bytes(server.call("FUNCTION", "DUMP")))
     if server.info("memory").get("search_number_of_indexes", "0") != "0":
         note = "the export leaves out the search indexes; `meridian-ctl backup` includes them"
