@@ -75,7 +75,7 @@ _NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
 _EVAL_NAMES: Final = {"evalsha": "eval", "evalsha_ro": "eval_ro"}
 _OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
 _PUBLISHING: Final = frozenset({"publish", "spublish"})
-#: Commands without keys that must not overtake the client's forwarded requests.
+#: See `_is_ordered`.
 _ORDERED: Final = _PUBLISHING | frozenset({
     "wait", "waitaof", "dbsize", "cluster|countkeysinslot", "cluster|getkeysinslot",
 })  # fmt: skip
@@ -131,7 +131,7 @@ class RoutedCommands:
                 runnable.handler = partial(self._route_backup, command)
             elif name in ("script|load", "script|flush"):
                 runnable.handler = partial(self._change_scripts, command)
-            elif name in _ORDERED or (runnable.spec.container == "function" and command.is_write):
+            elif _is_ordered(runnable.spec):
                 runnable.handler = partial(self._run_in_order, command)
             elif keys and runnable.spec.group is not Group.PUBSUB:
                 first = keys[0]
@@ -551,12 +551,12 @@ class RoutedCommands:
 
     def _route_transaction(
         self, context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
-    ) -> bytes | None:
+    ) -> bytes | Later | None:
         """Forwards a transaction, or prepares its execution here and returns None."""
         session = context.session
         local = next((spec for spec, _ in queue if not is_portable(spec)), None)
         keys = [key for spec, given in queue for key in keys_of(spec, split_level(given)[1])]
-        if local or not keys or not all(one.is_settled for one in session.watch_requests.values()):
+        if session.forwarded and (local or not keys or _must_follow_requests(session, queue)):
             self._forwarding.require_idle(session)
         if (local or not keys) and not _must_run_here(context) and self._lacks_room(queue, keys):
             self._forwarding.wait_for_room(session)
@@ -598,6 +598,8 @@ class RoutedCommands:
         kind = Kind.TRANSACTION
         request = self._forwarding.forward(session, slot, commands, level, is_write, kind, user)
         request.message.watched = watched
+        if has_scripts and _has_keyless_script(queue):  # the client's next command must wait
+            return Later(partial(self._forwarding.wait_reply, request))
         return request
 
     def _lacks_room(self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]) -> bool:
@@ -608,6 +610,31 @@ class RoutedCommands:
             return has_script and bool(self._replicas.overfilled)
         partition = self._served[slot_of(keys[0])]
         return bool(writes and partition and partition.is_full)
+
+
+def _is_ordered(spec: CommandSpec) -> bool:
+    """Returns whether a command without keys must not overtake the client's forwarded requests."""
+    if Flag.ADMIN in spec.flags and not spec.keys:
+        return Flag.ALLOW_BUSY not in spec.flags  # SHUTDOWN must be able to end a script
+    is_library_change = spec.container == "function" and bool(spec.flags & WRITING)
+    return is_library_change or spec.full_name in _ORDERED
+
+
+def _must_follow_requests(session: Session, queue: list[tuple[CommandSpec, list[bytes]]]) -> bool:
+    """Returns whether a transaction with keys must wait for requests to other slots."""
+    return (
+        not all(one.is_settled for one in session.watch_requests.values())
+        or any(spec.name in _PUBLISHING for spec, _ in queue)
+        or _has_keyless_script(queue)
+    )
+
+
+def _has_keyless_script(queue: list[tuple[CommandSpec, list[bytes]]]) -> bool:
+    """A script that declares no keys may use any slot that its node leads."""
+    return any(
+        Flag.SCRIPT in spec.flags and not keys_of(spec, split_level(given)[1])
+        for spec, given in queue
+    )
 
 
 def _leave_to_leader(session: Session) -> None:

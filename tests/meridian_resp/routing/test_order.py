@@ -14,6 +14,9 @@ from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
+#: A key of the same partition as A, but of another slot.
+NEAR_A = key_in(range(5000, 5461))
+UNDECLARED_SET = "EVAL return(redis.call('set',ARGV[1],ARGV[2])) 0"
 
 
 @pytest.mark.parametrize(
@@ -115,9 +118,18 @@ async def test_a_replica_does_not_answer_ahead_of_a_forwarded_write(
         (["MULTI", f"SET {A} last", "EXEC"], "last"),
         (["MULTI", f"SET {A} last", "DBSIZE", "EXEC"], "last"),
         (["MULTI", f"EVAL return(redis.call('set',ARGV[1],'last')) 0 {A}", "EXEC"], "last"),
+        (["MULTI", f"GET {NEAR_A}", f"{UNDECLARED_SET} {A} last", "EXEC"], "last"),
         (["FLUSHALL"], None),
+        (["CONFIG SET maxmemory 1"], "first"),
     ],
-    ids=["transaction", "transaction for this node", "transaction without keys", "FLUSHALL"],
+    ids=[
+        "transaction",
+        "transaction for this node",
+        "transaction without keys",
+        "script without keys in a transaction",
+        "FLUSHALL",
+        "CONFIG SET",
+    ],
 )
 async def test_nothing_overtakes_the_parts_of_a_split_command(
     autojump_clock: Clock, commands: list[str], value: str | None
@@ -126,6 +138,35 @@ async def test_nothing_overtakes_the_parts_of_a_split_command(
         client = servers.connect(1)
         await client.pipeline(f"MSET {A} first {B} first", *commands)
         assert await client.ask(f"GET {A}") == value
+
+
+async def test_a_read_does_not_overtake_a_forwarded_script_without_keys(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    """The pause delays only the transaction."""
+    await servers.ask(1, "CLIENT PAUSE 1000 WRITE")
+    commands = "MULTI", f"GET {NEAR_A}", f"{UNDECLARED_SET} {A} new", "EXEC", f"GET {A}"
+    assert (await servers.connect(4).pipeline(*commands))[-2:] == [[None, "OK"], "new"]
+
+
+async def test_a_transaction_publishes_after_the_earlier_writes_of_its_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    subscriber, client = servers.connect(1), servers.connect(1)
+    await subscriber.ask("SUBSCRIBE news")
+    await servers.ask(2, "CLIENT PAUSE 1000 WRITE")
+    client.send(f"SET {B} new", "MULTI", f"SET {A} new", "PUBLISH news written", "EXEC")
+    assert await subscriber.replies(1) == [["message", "news", "written"]]
+    assert await servers.ask(2, f"GET {B}") == "new"
+
+
+async def test_a_pause_does_not_delay_the_earlier_writes_of_its_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    started = trio.current_time()
+    replies = await servers.connect(1).pipeline(f"MSET {A} 1 {B} 1", "CLIENT PAUSE 2000 WRITE")
+    assert replies == ["OK", "OK"]
+    assert trio.current_time() - started < 1
 
 
 async def test_wait_covers_a_write_that_is_not_sent_yet(
@@ -259,7 +300,7 @@ async def test_a_write_on_an_outdated_route_is_refused_and_sent_again(
             state = server.serving.replicas.core.state
             state.options = evolve(state.options, hand_back_after_s=0.1)
         servers.held.add((4, 1))
-        client.send(f"INCR {key_in(range(5000, 5461))}")
+        client.send(f"INCR {NEAR_A}")
         await client.take()
         if change == "split":
             maps.split(1)
