@@ -334,7 +334,6 @@ class Dispatcher:
 
         Sets `session.is_waiting` if this command must run later.
         """
-        mode = session.reply_mode
         mark = len(session.replies.ready)
         try:
             outcome = self._answer(session, arguments)
@@ -348,22 +347,15 @@ class Dispatcher:
             self.serve_blocked()
             self._context.enter(session)
         self._context.database = session.database
-        if mode is not ReplyMode.ON or session.reply_mode is not ReplyMode.ON:
+        if session.reply_mode is not ReplyMode.ON:
             # CLIENT REPLY ON has a reply; OFF, SKIP and the command after SKIP have none.
-            silent = session.reply_mode is not ReplyMode.ON
-            if session.reply_mode is ReplyMode.SKIP_NEXT:
-                session.reply_mode = ReplyMode.SKIP
-            elif session.reply_mode is ReplyMode.SKIP:
-                session.reply_mode = ReplyMode.ON
+            if session.end_muted(mark):
                 self._conditions.change_state(session)
-            if silent:
-                ready = session.replies.ready
-                ready[mark:] = [one for one in ready[mark:] if isinstance(one, PushedMessage)]
-                if isinstance(outcome, PushedMessage):
-                    ready.append(outcome)
-                if not isinstance(outcome, (Slices, Later, WaitForKeys)):
-                    return not (session.is_closing or session.is_stopped)
-                session.is_muted = True
+            if isinstance(outcome, PushedMessage):
+                session.replies.ready.append(outcome)
+            if not isinstance(outcome, (Slices, Later, WaitForKeys)):
+                return not (session.is_closing or session.is_stopped)
+            session.is_muted = True
         if isinstance(outcome, (Slices, Later, WaitForKeys)):
             self._begin_long(session, outcome)
             return False

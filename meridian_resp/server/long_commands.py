@@ -321,7 +321,10 @@ class LongCommands:
             if load.blocked is None:
                 # Running the command again would cause the same error, so reply with the error and
                 # skip the command.
-                session.put(reply)
+                if session.reply_mode is ReplyMode.ON:
+                    session.put(reply)
+                else:
+                    session.end_muted(len(session.replies.ready))
                 session.backlog_at += 1
                 self.forget_loads(session)
                 self._end_tracked(session)

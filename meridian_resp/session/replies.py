@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 
 class PushedMessage(bytes):
@@ -37,6 +38,11 @@ class LastingReply(bytes):
     """
 
     parts: Sequence[bytes] = ()
+
+
+#: Stands for a reply that CLIENT REPLY suppresses. If its command misses the quorum, `fail_held`
+#: would otherwise replace the reply of the next command.
+MUTED: Final = LastingReply()
 
 
 class PendingReply(bytes):

@@ -14,7 +14,7 @@ from meridian_resp.config.users import DEFAULT_USER
 from meridian_resp.protocol.replies import Parts, Reply, encode
 from meridian_resp.protocol.request_limits import RequestLimits
 from meridian_resp.protocol.requests import RequestParser
-from meridian_resp.session.replies import LongReply, PendingReply, ReplyQueue
+from meridian_resp.session.replies import MUTED, LongReply, PendingReply, PushedMessage, ReplyQueue
 
 if TYPE_CHECKING:
     from cluster.replication.group import Group
@@ -386,6 +386,22 @@ class Session:
             self.replies.put(LongReply(reply.pieces))
         else:
             self.replies.ready.append(self.encode(reply))
+
+    def end_muted(self, mark: int) -> bool:
+        """Ends a command whose reply CLIENT REPLY suppresses; returns whether replies are on now.
+
+        Args:
+            mark: the length of `replies.ready` before the command. Its pushed messages stay.
+        """
+        ready = self.replies.ready
+        ready[mark:] = [one for one in ready[mark:] if isinstance(one, PushedMessage)]
+        if self.needs:
+            ready.append(MUTED)
+        if self.reply_mode is ReplyMode.SKIP_NEXT:
+            self.reply_mode = ReplyMode.SKIP
+        elif self.reply_mode is ReplyMode.SKIP:
+            self.reply_mode = ReplyMode.ON
+        return self.reply_mode is ReplyMode.ON
 
     def encode(self, reply: Reply) -> bytes:
         """Encodes a reply for this session's protocol version."""

@@ -162,6 +162,27 @@ async def test_a_skipped_reply_stays_skipped_when_its_command_follows_the_leader
     assert await client.replies(1) == ["PONG"]
 
 
+@pytest.mark.parametrize("mode", ["SKIP", "OFF"])
+async def test_a_muted_command_without_a_quorum_does_not_fail_the_next_one(
+    servers: JoinedServers, autojump_clock: Clock, mode: str
+) -> None:
+    servers.kill(3)
+    client = servers.connect(1)
+    following = "CLIENT REPLY ON" if mode == "OFF" else "MULTI"
+    client.send(f"CLIENT REPLY {mode}", f"CONSISTENCY ALL SET {A} 1", following, "PING")
+    assert await client.replies(2) == ["OK", "PONG" if mode == "OFF" else "QUEUED"]
+
+
+async def test_a_command_after_a_muted_one_still_needs_its_quorum(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.kill(3)
+    client = servers.connect(1)
+    client.send("CLIENT REPLY SKIP", *[f"CONSISTENCY ALL INCR {A}"] * 2, "PING")
+    failed, pong = await client.replies(2)
+    assert (failed.split()[0], pong) == ("NOQUORUM", "PONG")
+
+
 async def test_watch_notices_a_write_at_the_next_leader(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

@@ -15,6 +15,7 @@ from meridian_resp.session.context import Context
 from meridian_resp.session.handlers import command
 from meridian_resp.session.outcomes import Outcome, Slices
 from meridian_resp.session.registry import CommandSpec, Flag, Group
+from storage import StorageError
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import SimulatedServer, line, request
 
@@ -107,6 +108,22 @@ BREAKING: tuple[CommandSpec, ...] = tuple(
     for handler in (_break, _break_later)
     for spec in handler.command_specs  # type: ignore[attr-defined] # set by the decorator
 )
+
+
+@pytest.mark.parametrize(("mode", "following"), [("SKIP", "SET a 1"), ("OFF", "CLIENT REPLY ON")])
+def test_the_error_of_a_load_is_muted_like_any_reply(
+    mode: str, following: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def load() -> Generator[None, None, None]:
+        yield
+        raise StorageError("planted")
+
+    monkeypatch.setattr(SHELF, "is_loaded", False)
+    monkeypatch.setattr(SHELF, "load", load)
+    server, client = server_and_client(extra=LONG_OR_LOADING)
+    client.send(b"".join(map(line, [f"CLIENT REPLY {mode}", "APPENDSHELF a", following, "PING"])))
+    server.step()
+    assert client.take() == b"+OK\r\n" + PONG
 
 
 @pytest.mark.parametrize("is_plain", [True, False])
