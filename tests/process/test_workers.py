@@ -177,6 +177,8 @@ def test_cluster_clients_use_the_own_ports(shared: Server, pair: Pair) -> None:
         assert client.dbsize(target_nodes=client.PRIMARIES) == len(KEYS)
     with shared.wire(1) as wire:
         assert any(wire.ask(f"GET {key.decode()}").startswith(b"-MOVED") for key in KEYS)
+        count = wire.ask("EVAL return#redis.call('keys','*') 0")
+        assert count == b":%d" % shared.own_keys(1)
 
 
 def test_without_other_machines_only_clients_come_from_outside(tmp_path: Path) -> None:
