@@ -132,6 +132,14 @@ class Request(PendingReply):
             previous = previous.find_previous()
 
 
+def stop_client_behind(request: Request) -> None:
+    """Lets the client's next command wait for a request, by charging it the whole limit."""
+    if not request.is_settled:
+        request.charge += CLIENT_BYTES_MAX
+        request.session.forwarded_bytes += CLIENT_BYTES_MAX
+        request.session.is_stopped = True
+
+
 class Forwarding:
     """All pending requests of this node's clients.
 

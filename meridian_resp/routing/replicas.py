@@ -30,7 +30,6 @@ from meridian_resp.config.component_options import replication_options
 from meridian_resp.errors import CommandError, append_failed
 from meridian_resp.protocol.replies import error
 from meridian_resp.session.cluster_port import is_outside
-from meridian_resp.session.replies import MUTED
 from storage.entry_format import KeyCounts
 from storage.errors import BatchTooLargeError, StorageError
 from storage.options import MEGABYTE
@@ -430,10 +429,7 @@ class Replicas:
         uses, self._uses = self._uses, []
         for session, _, _ in uses:
             if session.needs:
-                ready = session.replies.ready
-                while ready and ready[-1] is MUTED:  # no reply follows that could get their error
-                    ready.pop()
-                if ready:
+                if session.replies.ready:
                     core.wait(_HeldReplies(session, self._output, uses, tick), session.needs)
                 session.needs = []
         refusal = self._keyspace.take_abandonment() or (self._check_room(writes) if writes else "")

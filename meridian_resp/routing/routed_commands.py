@@ -34,7 +34,7 @@ from meridian_resp.routing.forward_execution import (
     is_portable,
     slot_of_pattern,
 )
-from meridian_resp.routing.forwarding import STOPPING
+from meridian_resp.routing.forwarding import STOPPING, stop_client_behind
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
 from meridian_resp.routing.held_steps import HeldTransfer, LastArguments
 from meridian_resp.routing.messages import LAST_RESORT, USERS_PROTOCOL, ForwardedRequest, Kind
@@ -551,7 +551,7 @@ class RoutedCommands:
 
     def _route_transaction(
         self, context: Context, queue: list[tuple[CommandSpec, list[bytes]]]
-    ) -> bytes | Later | None:
+    ) -> bytes | None:
         """Forwards a transaction, or prepares its execution here and returns None."""
         session = context.session
         local = next((spec for spec, _ in queue if not is_portable(spec)), None)
@@ -598,8 +598,8 @@ class RoutedCommands:
         kind = Kind.TRANSACTION
         request = self._forwarding.forward(session, slot, commands, level, is_write, kind, user)
         request.message.watched = watched
-        if has_scripts and _has_keyless_script(queue):  # the client's next command must wait
-            return Later(partial(self._forwarding.wait_reply, request))
+        if has_scripts and _has_keyless_script(queue):
+            stop_client_behind(request)
         return request
 
     def _lacks_room(self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]) -> bool:

@@ -43,7 +43,12 @@ from meridian_resp.session.outcomes import (
 )
 from meridian_resp.session.pubsub import is_for_subscribers
 from meridian_resp.session.registry import CommandSpec, Flag
-from meridian_resp.session.replies import LastingReply, PushedMessage, transaction_reply
+from meridian_resp.session.replies import (
+    LastingReply,
+    PendingReply,
+    PushedMessage,
+    transaction_reply,
+)
 from meridian_resp.session.reply_limit import UNCHECKED_BYTES, reply_bytes_max
 from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
@@ -353,6 +358,8 @@ class Dispatcher:
                 self._conditions.change_state(session)
             if isinstance(outcome, PushedMessage):
                 session.replies.ready.append(outcome)
+            elif isinstance(outcome, PendingReply):
+                session.replies.put_muted(outcome)
             if not isinstance(outcome, (Slices, Later, WaitForKeys)):
                 return not (session.is_closing or session.is_stopped)
             session.is_muted = True

@@ -177,7 +177,7 @@ class Turns:
         session.last_active_s = self.started_s
         count = len(commands)
         output = self._output
-        if session.is_busy or session.backlog:
+        if session.is_busy or session.backlog or session.is_stopped:
             session.backlog.extend(commands[at:])
             output.update_interest(session)
             return

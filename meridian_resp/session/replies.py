@@ -40,8 +40,8 @@ class LastingReply(bytes):
     parts: Sequence[bytes] = ()
 
 
-#: Stands for a reply that CLIENT REPLY suppresses. If its command misses the quorum, `fail_held`
-#: would otherwise replace the reply of the next command.
+#: Stands for a reply that CLIENT REPLY suppresses, so that later replies wait for its quorum. If
+#: it misses the quorum, `fail_held` would otherwise replace the reply of the next command.
 MUTED: Final = LastingReply()
 
 
@@ -123,6 +123,13 @@ class ReplyQueue:
         """Adds a pending or long reply to those of this tick."""
         self.ready.append(place)
         self.has_places = True
+
+    def put_muted(self, place: PendingReply) -> None:
+        """Lets later replies wait for a pending one that CLIENT REPLY suppresses."""
+        if not place.is_settled:
+            empty = PendingReply()
+            place.on_settled = empty.settle
+            self.put(empty)
 
     def fail_tick(self, error: bytes) -> None:
         """Replaces the replies of this tick by errors, because the append to the log failed.

@@ -425,7 +425,7 @@ class Session:
     @property
     def must_stop(self) -> bool:
         """Returns whether no further command may run now."""
-        return self.is_held_up or self.is_closing
+        return self.is_held_up or self.is_closing or self.is_stopped
 
     @property
     def is_held_up(self) -> bool:

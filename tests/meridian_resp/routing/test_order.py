@@ -140,13 +140,15 @@ async def test_nothing_overtakes_the_parts_of_a_split_command(
         assert await client.ask(f"GET {A}") == value
 
 
+@pytest.mark.parametrize("pings", [0, 60])
 async def test_a_read_does_not_overtake_a_forwarded_script_without_keys(
-    servers: JoinedServers, autojump_clock: Clock
+    servers: JoinedServers, autojump_clock: Clock, pings: int
 ) -> None:
-    """The pause delays only the transaction."""
+    """The pause delays only the transaction. After 60 pings, EXEC ends a batch of commands."""
     await servers.ask(1, "CLIENT PAUSE 1000 WRITE")
     commands = "MULTI", f"GET {NEAR_A}", f"{UNDECLARED_SET} {A} new", "EXEC", f"GET {A}"
-    assert (await servers.connect(4).pipeline(*commands))[-2:] == [[None, "OK"], "new"]
+    replies = await servers.connect(4).pipeline(*["PING"] * pings, *commands)
+    assert replies[-2:] == [[None, "OK"], "new"]
 
 
 async def test_a_transaction_publishes_after_the_earlier_writes_of_its_client(
@@ -329,3 +331,39 @@ async def test_the_unread_requests_of_an_ended_connection_are_dropped(
     servers.heal()
     await trio.sleep(0.1)
     assert await servers.ask(1, f"EXISTS {A}") == 1
+
+
+@pytest.mark.parametrize("write", [f"SET {B} new", f"MSET {B} new {C} new"], ids=["SET", "split"])
+@pytest.mark.parametrize(("mode", "following"), [("SKIP", "SELECT 0"), ("OFF", "CLIENT REPLY ON")])
+async def test_a_reply_does_not_overtake_a_muted_write(
+    servers: JoinedServers, autojump_clock: Clock, mode: str, following: str, write: str
+) -> None:
+    await servers.ask(2, "CLIENT PAUSE 1000 WRITE")
+    client = servers.connect(1)
+    client.send(f"CLIENT REPLY {mode}", write, following)
+    assert await client.replies(1) == ["OK"]
+    assert await servers.ask(2, f"GET {B}") == "new"
+
+
+async def test_a_later_reply_waits_for_the_quorum_of_a_muted_write(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    servers.held |= {(1, 2), (1, 3)}
+    client.send("CLIENT REPLY OFF", f"SET {A} new")
+    await client.take()
+    client.send("CLIENT REPLY ON")
+    assert await client.take() == []
+    servers.held.clear()
+    assert await client.replies(1) == ["OK"]
+
+
+async def test_a_stopping_node_answers_a_transaction_with_a_script_without_keys(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, "CLIENT PAUSE 700 WRITE")
+    client = servers.connect(4)
+    client.send("MULTI", f"INCR {A}", "EVAL return(2) 0", "EXEC")
+    assert await client.replies(3) == ["OK", "QUEUED", "QUEUED"]
+    await servers.stop(4)
+    assert await client.take() == [[1, 2]]
