@@ -107,7 +107,7 @@ class FunctionLibraries:
             self.catalog.compile_new(new, present)
             return self.catalog.checked(new if policy == b"FLUSH" else {**present, **new})
 
-        return self.store.change(edit, OK)
+        return self.store.change(edit, OK, is_appending=policy == b"APPEND")
 
     def _conflicts(self, present: Sources, name: str, code: bytes) -> bool:
         return name in present and not (self._is_shared and present[name] == code)

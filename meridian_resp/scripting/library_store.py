@@ -19,6 +19,7 @@ from cluster.metadata import libraries
 from cluster.requests import AnnounceEpoch, AwaitShared, ClusterRequestRefused
 from meridian_resp.commands.cluster.arguments import refusal_text
 from meridian_resp.errors import NOT_IN_MULTI, CommandError, append_failed
+from meridian_resp.session.cluster_port import is_outside
 from meridian_resp.session.outcomes import Later
 from storage import StorageError
 from storage.wakeup import Wakeup
@@ -39,6 +40,10 @@ logger = logging.getLogger(__name__)
 _ATTEMPTS_MAX: Final = 50
 _RETRY_S: Final = 1.0
 _NO_MAP: Final = "CLUSTERDOWN This node does not have the current cluster map yet"
+_OUTSIDE: Final = (
+    "CLUSTERDOWN This node is not a member of a cluster, so it does not have the cluster's "
+    "functions and indexes. Connect to a member"
+)
 _SHARING: Final = "TRYAGAIN The functions or indexes of this node are not in the cluster map yet"
 _TOO_LARGE: Final = (
     "ERR The libraries and the definitions of indexes together exceed the limit of "
@@ -95,6 +100,7 @@ class LibraryStore:
         sync: Callable[[], Awaitable[object]],
     ) -> None:
         self._server = context.server
+        self._node_settings = context.settings
         self._own = own
         self._subject = subject
         self._checked = checked
@@ -134,7 +140,15 @@ class LibraryStore:
         """Like `sources`, for a copy of the data. Raises CommandError if some are missing."""
         if self.is_sharing:
             raise CommandError(_SHARING)
+        self._check_membership()
         return self.sources()
+
+    def _check_membership(self) -> None:
+        """Raises CommandError outside a cluster, unless the node has entries of its own."""
+        port, settings = self._server.cluster, self._node_settings
+        is_for_cluster = not (self._own.entries or settings.cluster_redirects)
+        if port is not None and is_for_cluster and is_outside(port, settings.seeds):
+            raise CommandError(_OUTSIDE)
 
     async def wait_complete(self) -> str:
         """Waits until `sources` has the libraries of all live nodes. Raises CommandError.
@@ -149,8 +163,12 @@ class LibraryStore:
         except ClusterRequestRefused as refusal:
             raise CommandError(refusal_text(refusal)) from None
 
-    def change(self, edit: Edit, reply: bytes) -> bytes | Later:
-        """Changes the libraries and returns the reply. `edit` may be called several times."""
+    def change(self, edit: Edit, reply: bytes, *, is_appending: bool = False) -> bytes | Later:
+        """Changes the libraries and returns the reply. `edit` may be called several times.
+
+        `is_appending` marks FUNCTION RESTORE with APPEND. That works outside a cluster too,
+        because `redis-cli --cluster add-node` sends it before the node joins.
+        """
         port = self._server.cluster
         if port is None:
             self._own.set(edit(self.sources()))
@@ -161,6 +179,8 @@ class LibraryStore:
         async def work() -> bytes:
             try:
                 if port.map() is None:
+                    if not is_appending:
+                        self._check_membership()
                     await self._save_own(edit(self.sources()))
                 else:
                     await port.request(AnnounceEpoch(await self._commit_in_order(port, edit)))

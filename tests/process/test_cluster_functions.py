@@ -53,3 +53,19 @@ def test_libraries_reach_present_new_and_restarted_nodes(tmp_path: Path) -> None
         assert results(nodes, "own") == {b"-ERR Function not found"}
         late.ask("MULTI", "FUNCTION FLUSH", "EXEC")
         assert results(nodes, "f") == {b":5"}
+
+
+def test_a_node_that_has_yet_to_join_acknowledges_no_change(tmp_path: Path) -> None:
+    """Only the commands of redis-cli --cluster add-node work, until the node has libraries."""
+    with cluster_of(tmp_path, 1) as (node,), Wire(node.socket_path) as wire:
+        assert load(node, "f", 1) == b"f"
+        payload = wire.ask("FUNCTION DUMP")
+        assert wire.ask("FUNCTION FLUSH") == b"+OK"
+        assert wire.ask("CLUSTER MEET 127.0.0.1 1 1") == b"+OK"  # an unused port
+        commands = "FUNCTION FLUSH", "FUNCTION DELETE f", "FUNCTION DUMP", "FCALL f 0"
+        replies = [load(node, "f", 2), *map(wire.ask, [*commands, "FT.CREATE i SCHEMA t TEXT"])]
+        assert {reply.split()[0] for reply in replies} == {b"-CLUSTERDOWN"}
+        assert wire.ask("FUNCTION LIST") == b"*0"
+        assert wire.ask(request("FUNCTION", "RESTORE", payload)) == b"+OK"
+        assert wire.ask("FCALL f 0") == b":1"
+        assert wire.ask("FUNCTION FLUSH") == b"+OK"
