@@ -133,7 +133,7 @@ class Request(PendingReply):
 
 
 def stop_client_behind(request: Request) -> None:
-    """Lets the client's next command wait for a request, by charging it the whole limit."""
+    """Adds the whole limit to a request's charge, so that the client's next command waits."""
     if not request.is_settled:
         request.charge += CLIENT_BYTES_MAX
         request.session.forwarded_bytes += CLIENT_BYTES_MAX

@@ -198,6 +198,8 @@ class Output:
         room = _SEND_BYTES_MAX
         while room > 0 and replies.is_sendable:
             data = replies.take(room)
+            if not data:  # muted replies. After a reset, a send would fail and end the input
+                continue
             try:
                 sent = session.connection.send(memoryview(data)[:room])
             except BlockingIOError:

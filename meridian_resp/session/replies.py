@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import filterfalse
 from typing import Final
 
 
@@ -43,6 +44,8 @@ class LastingReply(bytes):
 #: Stands for a reply that CLIENT REPLY suppresses, so that later replies wait for its quorum. If
 #: it misses the quorum, `fail_held` would otherwise replace the reply of the next command.
 MUTED: Final = LastingReply()
+#: `sweep_muted` leaves shorter queues alone.
+_SWEEP_MIN: Final = 64
 
 
 class PendingReply(bytes):
@@ -111,13 +114,14 @@ class ReplyQueue:
         size: number of known bytes in `waiting`.
     """
 
-    __slots__ = ("has_places", "ready", "size", "waiting")
+    __slots__ = ("_sweep_at", "has_places", "ready", "size", "waiting")
 
     def __init__(self) -> None:
         self.ready: list[bytes] = []
         self.has_places = False
         self.waiting: deque[bytes | memoryview] = deque()
         self.size = 0
+        self._sweep_at = _SWEEP_MIN
 
     def put(self, place: PendingReply) -> None:
         """Adds a pending or long reply to those of this tick."""
@@ -130,6 +134,15 @@ class ReplyQueue:
             empty = PendingReply()
             place.on_settled = empty.settle
             self.put(empty)
+
+    def sweep_muted(self) -> None:
+        """Removes settled entries without bytes, which no limit counts. Amortized O(1).
+
+        They would pile up behind a reply that the client does not read.
+        """
+        if len(self.waiting) >= self._sweep_at:
+            self.waiting = deque(filterfalse(_is_empty, self.waiting))
+            self._sweep_at = 2 * len(self.waiting) + _SWEEP_MIN
 
     def fail_tick(self, error: bytes) -> None:
         """Replaces the replies of this tick by errors, because the append to the log failed.
@@ -250,6 +263,12 @@ def _is_independent(reply: bytes) -> bool:
     if isinstance(reply, LongReply):
         return False
     return isinstance(reply, (PendingReply, PushedMessage))
+
+
+def _is_empty(reply: bytes | memoryview) -> bool:
+    if isinstance(reply, PendingReply):
+        return reply.is_settled and all(map(_is_empty, reply.parts))
+    return not reply
 
 
 def _size(reply: bytes) -> int:

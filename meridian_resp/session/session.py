@@ -397,6 +397,7 @@ class Session:
         ready[mark:] = [one for one in ready[mark:] if isinstance(one, PushedMessage)]
         if self.needs:
             ready.append(MUTED)
+        self.replies.sweep_muted()
         if self.reply_mode is ReplyMode.SKIP_NEXT:
             self.reply_mode = ReplyMode.SKIP
         elif self.reply_mode is ReplyMode.SKIP:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 import trio
 from trio.abc import Clock
 
 from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.simulated_server import request
 
 A, B, C = KEYS.values()
 
@@ -197,3 +200,34 @@ async def test_a_busy_leader_pops_nothing_for_a_client_that_was_reset(
     assert await servers.ask(1, f"LRANGE {A} 0 -1") == ["job"]
     for number in (1, 3):
         assert "errorstat_" not in await servers.ask(number, "INFO errorstats")
+
+
+@pytest.mark.parametrize("key", [A, B], ids=["local", "forwarded"])
+async def test_muted_writes_cause_no_send(
+    servers: JoinedServers, key: str, autojump_clock: Clock
+) -> None:
+    """Even an empty send fails after a reset, and the unread input would then be dropped."""
+    client = servers.connect(1)
+    client.send("CLIENT REPLY OFF", f"INCR {key}")
+    await trio.sleep(1)
+    assert await servers.ask(1, f"GET {key}") == "1"
+    assert client.socket.connection.sends == 0
+
+
+@pytest.mark.parametrize("key", [A, B], ids=["local", "forwarded"])
+async def test_muted_writes_do_not_pile_up_behind_an_unread_reply(
+    servers: JoinedServers, key: str, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    client.socket.connection.buffer_bytes = 1000
+    client.send(request("ECHO", "v" * 600_000))  # too long for one send
+    await trio.sleep(1)
+    client.send("PING", "CLIENT REPLY OFF")
+    for _ in range(300):
+        client.send(f"INCR {key}")
+        await trio.sleep(0.01)
+    lengths = re.findall(r"oll=(\d+)", await servers.ask(1, "CLIENT LIST"))
+    assert 0 < max(map(int, lengths)) < 100
+    client.send("CLIENT REPLY ON", f"GET {key}")
+    client.socket.connection.buffer_bytes = 1 << 20
+    assert await client.replies(4) == ["v" * 600_000, "PONG", "OK", "300"]
