@@ -143,7 +143,7 @@ class _HeldReplies:
         session.replies.fail_held(self._place, reply, positions)
         self._output.late_errors += [(session, text)] * self._place.parts.count(reply)
         must_close = self._has_changed if failed.unmet is None else self._has_changed_in_exec
-        if must_close and not session.is_gone:
+        if must_close and any(self._place.parts) and not session.is_gone:
             # The error may have replaced the reply to MULTI or CONSISTENCY, so the client cannot
             # tell that its transaction is still open, or which level it uses.
             reason = "a write failed while the state of the connection changed"

@@ -28,6 +28,7 @@ from meridian_resp.protocol.replies import error
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, RunAgain, Slices, may_block
 from meridian_resp.session.registry import WRITING, Flag
+from meridian_resp.session.replies import MUTED
 from meridian_resp.session.session import ReplyMode, Session
 from storage.errors import CorruptionError, StorageError
 
@@ -426,6 +427,9 @@ class LongCommands:
             session.is_muted = False
         elif session.is_muted:
             session.is_muted = False
+            if session.needs:
+                session.replies.ready.append(MUTED)
+                self._output.mark_dirty(session)
         else:
             session.put(reply)
             self._output.mark_dirty(session)

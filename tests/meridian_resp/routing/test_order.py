@@ -358,6 +358,20 @@ async def test_a_later_reply_waits_for_the_quorum_of_a_muted_write(
     assert await client.replies(1) == ["OK"]
 
 
+async def test_a_later_reply_waits_for_the_quorum_of_a_muted_blocking_command(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    client.send("CLIENT REPLY OFF", f"BLPOP {A} 0", "CLIENT REPLY ON")
+    await trio.sleep(0.1)
+    servers.held |= {(1, 2), (1, 3)}
+    servers.connect(1).send(f"RPUSH {A} job")
+    await trio.sleep(0.1)
+    assert await client.take() == []
+    servers.heal()
+    assert await client.replies(1) == ["OK"]
+
+
 async def test_a_stopping_node_answers_a_transaction_with_a_script_without_keys(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:

@@ -170,6 +170,18 @@ async def test_an_undone_tick_closes_a_connection_that_has_just_left_a_mode(
     assert client.socket.is_closed
 
 
+async def test_an_undone_tick_does_not_close_a_connection_without_replies(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    client = servers.connect(1)
+    await client.ask("PING")
+    servers[1].node.keyspace.abandon_tick("ERR undone")
+    client.send("CLIENT REPLY OFF", f"SET {A} 1", "MULTI")
+    await trio.sleep(1)
+    assert not client.socket.is_closed
+    assert await servers.ask(1, f"GET {A}") is None
+
+
 async def test_an_undone_tick_closes_a_new_monitor(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
