@@ -132,7 +132,7 @@ class Request(PendingReply):
             previous = previous.find_previous()
 
 
-def stop_client_behind(request: Request) -> None:
+def delay_next_command(request: Request) -> None:
     """Adds the whole limit to a request's charge, so that the client's next command waits."""
     if not request.is_settled:
         request.charge += CLIENT_BYTES_MAX

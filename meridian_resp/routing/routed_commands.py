@@ -34,7 +34,7 @@ from meridian_resp.routing.forward_execution import (
     is_portable,
     slot_of_pattern,
 )
-from meridian_resp.routing.forwarding import STOPPING, stop_client_behind
+from meridian_resp.routing.forwarding import STOPPING, delay_next_command
 from meridian_resp.routing.gathering import SPLIT_COMMANDS
 from meridian_resp.routing.held_steps import HeldTransfer, LastArguments
 from meridian_resp.routing.messages import LAST_RESORT, USERS_PROTOCOL, ForwardedRequest, Kind
@@ -75,7 +75,6 @@ _NODE_GONE: Final = (b"-UNKNOWN", error(STOPPING))
 _EVAL_NAMES: Final = {"evalsha": "eval", "evalsha_ro": "eval_ro"}
 _OLD_NODES: Final = "ERR A restricted user's script needs all nodes of the cluster to be upgraded"
 _PUBLISHING: Final = frozenset({"publish", "spublish"})
-#: See `_is_ordered`.
 _ORDERED: Final = _PUBLISHING | frozenset({
     "wait", "waitaof", "dbsize", "cluster|countkeysinslot", "cluster|getkeysinslot",
 })  # fmt: skip
@@ -599,7 +598,7 @@ class RoutedCommands:
         request = self._forwarding.forward(session, slot, commands, level, is_write, kind, user)
         request.message.watched = watched
         if has_scripts and _has_keyless_script(queue):
-            stop_client_behind(request)
+            delay_next_command(request)
         return request
 
     def _lacks_room(self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]) -> bool:
@@ -630,7 +629,7 @@ def _must_follow_requests(session: Session, queue: list[tuple[CommandSpec, list[
 
 
 def _has_keyless_script(queue: list[tuple[CommandSpec, list[bytes]]]) -> bool:
-    """A script that declares no keys may use any slot that its node leads."""
+    """Returns whether a script declares no keys, and so may use any slot that its node leads."""
     return any(
         Flag.SCRIPT in spec.flags and not keys_of(spec, split_level(given)[1])
         for spec, given in queue

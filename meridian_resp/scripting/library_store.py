@@ -144,7 +144,10 @@ class LibraryStore:
         return self.sources()
 
     def _check_membership(self) -> None:
-        """Raises CommandError outside a cluster, except with own entries or redirects."""
+        """Raises CommandError if this node is outside a cluster.
+
+        It passes if the node has entries of its own, or if `cluster-redirects` is on.
+        """
         port, settings = self._server.cluster, self._node_settings
         is_for_cluster = not (self._own.entries or settings.cluster_redirects)
         if port is not None and is_for_cluster and is_outside(port, settings.seeds):

@@ -198,7 +198,9 @@ class Output:
         room = _SEND_BYTES_MAX
         while room > 0 and replies.is_sendable:
             data = replies.take(room)
-            if not data:  # muted replies. After a reset, a send would fail and end the input
+            if not data:
+                # Only muted replies. After a reset even an empty send fails, and the unread input
+                # would be dropped.
                 continue
             try:
                 sent = session.connection.send(memoryview(data)[:room])

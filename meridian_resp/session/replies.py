@@ -41,8 +41,8 @@ class LastingReply(bytes):
     parts: Sequence[bytes] = ()
 
 
-#: Stands for a reply that CLIENT REPLY suppresses, so that later replies wait for its quorum. If
-#: it misses the quorum, `fail_held` would otherwise replace the reply of the next command.
+#: Stands for a reply that CLIENT REPLY suppresses. Later replies wait for its quorum, and
+#: `fail_held` does not give its error to the next command.
 MUTED: Final = LastingReply()
 #: `sweep_muted` leaves shorter queues alone.
 _SWEEP_MIN: Final = 64
@@ -136,9 +136,9 @@ class ReplyQueue:
             self.put(empty)
 
     def sweep_muted(self) -> None:
-        """Removes settled entries without bytes, which no limit counts. Amortized O(1).
+        """Removes settled empty replies. Amortized O(1).
 
-        They would pile up behind a reply that the client does not read.
+        No limit counts them, so they would pile up behind a reply that the client does not read.
         """
         if len(self.waiting) >= self._sweep_at:
             self.waiting = deque(filterfalse(_is_empty, self.waiting))
