@@ -103,7 +103,10 @@ class ScriptCalls:
         self._client = context.script_client = client
         self._unchecked = self._allowed.of(session.permissions) if client.tracking is None else {}
         if self._router is not None:
-            session.is_tls, session.is_direct = client.is_tls, client.is_direct
+            sender = client
+            if isinstance(client, ProxySession) and client.is_from_this_node:
+                sender = context.server.find_session(client.request.client) or client
+            session.is_tls, session.is_direct = sender.is_tls, sender.is_direct
             self._slot = self._router.begin_script(run.command[3 : 3 + run.key_count])
         self._was_in_transaction = context.server.is_in_transaction
         context.server.is_in_transaction = True

@@ -179,6 +179,9 @@ def test_cluster_clients_use_the_own_ports(shared: Server, pair: Pair) -> None:
         assert any(wire.ask(f"GET {key.decode()}").startswith(b"-MOVED") for key in KEYS)
         count = wire.ask("EVAL return#redis.call('keys','*') 0")
         assert count == b":%d" % shared.own_keys(1)
+        own = next(key.decode() for key in KEYS if wire.ask(f"EXISTS {key.decode()}") == b":1")
+        wire.send(f"WATCH {own}", f"EVAL return#redis.call('keys','*') 1 {own}")
+        assert [wire.reply(), wire.reply()] == [b"+OK", count]
 
 
 def test_without_other_machines_only_clients_come_from_outside(tmp_path: Path) -> None:
