@@ -19,6 +19,8 @@ _UNORDERED = frozenset(
     | {"SMEMBERS", "SPOP", "SRANDMEMBER", "SUNION", "SINTER", "SDIFF"}
 )
 _UNITS_MS = {"TTL": 1000, "EXPIRETIME": 1000, "PTTL": 1, "PEXPIRETIME": 1}
+#: The replies of Meridian to OBJECT REFCOUNT.
+_ONE, _SHARED = b":1\r\n", b":2147483647\r\n"
 #: These fields of a consumer group may differ after a random sequence.
 _COUNTERS = (b"entries-read", b"lag")
 
@@ -49,7 +51,7 @@ def agree(
     if name in ("SORT", "SORT_RO") and redis == NOT_SORTED:
         reason_for("sort-after-range-error")
         return True
-    if name == "OBJECT" and (redis, meridian) == (b":1\r\n", b":2147483647\r\n"):
+    if name == "OBJECT" and (redis, meridian) == (_ONE, _SHARED):
         reason_for("encoding")  # Redis does not share an integer that it has stored as raw bytes
         return True
     if redis[:1] != meridian[:1] or redis.startswith(b"-"):
@@ -151,7 +153,7 @@ def _members_of(items: list[Any]) -> list[Any]:
 
 def _are_references(command: Sequence[bytes], redis: bytes, meridian: bytes) -> bool:
     reason_for("references")
-    return (command[0].upper(), redis, meridian) == (b"OBJECT", b":2\r\n", b":1\r\n")
+    return (command[0].upper(), redis) == (b"OBJECT", b":2\r\n") and meridian in (_ONE, _SHARED)
 
 
 def request_of(step: Step) -> list[Argument]:
