@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice, repeat
 from typing import Final
 
@@ -16,6 +16,8 @@ from meridian_resp.types.sorted_sets.scores import order_key
 SLICE_MEMBERS: Final = 1000
 #: Merging takes several times as long per member.
 _MERGED_MEMBERS: Final = 200
+#: An object header and a dict slot.
+_TOUCHED_MEMBER_BYTES: Final = 90
 
 
 def in_order(scores: Mapping[bytes, float]) -> Iterator[list[bytes]]:
@@ -51,16 +53,24 @@ class OrderDraft:
     """The order of a large sorted set while it is built in slices. Scores may change meanwhile.
 
     Attributes:
-        touched: members that have changed since the build began, with their original scores (None
-            for new members).
+        touched_bytes: estimated memory of the members that have changed since the build began.
     """
 
-    __slots__ = ("_order", "_parts", "touched")
+    __slots__ = ("_order", "_parts", "_touched", "touched_bytes")
 
     def __init__(self, scores: AnyDict[float]) -> None:
-        self.touched: dict[bytes, float | None] = {}
-        self._parts = _sorted(_untouched_keys(scores, self.touched))
+        #: The changed members with their original scores; None for new members.
+        self._touched: dict[bytes, float | None] = {}
+        self.touched_bytes = 0
+        self._parts = _sorted(_untouched_keys(scores, self._touched))
         self._order: SortedList[bytes] = SortedList()
+
+    def touch(self, members: Iterable[bytes], scores: Mapping[bytes, float]) -> None:
+        """Must be called before these members change."""
+        for member in members:
+            if member not in self._touched:
+                self._touched[member] = scores.get(member)
+                self.touched_bytes += len(member) + _TOUCHED_MEMBER_BYTES
 
     def advance(self, scores: Mapping[bytes, float]) -> SortedList[bytes] | None:
         """Does a slice of the work. Returns the order of the scores when it is complete."""
@@ -68,7 +78,7 @@ class OrderDraft:
         for part in self._parts:
             order.update(part)
             return None
-        for member, old in self.touched.items():
+        for member, old in self._touched.items():
             new = scores.get(member)
             if old is not None:
                 order.discard(order_key(old, member))

@@ -159,8 +159,10 @@ class SortedSet(Collection):
         if len(self.scores) <= _UNORDERED_MAX + 4 * len(change):
             self._order = self._draft = None
         elif self._draft is not None:
-            for member in change:
-                self._draft.touched.setdefault(member, self.scores.get(member))
+            self._draft.touch(change, self.scores)
+            # If its client has left, the draft would otherwise keep all removed members forever.
+            if self._draft.touched_bytes > self.memory_bytes():
+                self._draft = None
         elif isinstance(self._order, list):
             self._order = SortedList(self._order)
         return self._order

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+import gc
 from functools import partial
 from itertools import chain, count
 from random import Random
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -205,6 +207,34 @@ def test_commands_that_wait_for_the_same_slices_run_in_order_of_arrival(
     replies = [cold.finish(client)[0] for client in clients]
     popped = [reply[1] for reply in replies if isinstance(reply, list)]
     assert popped == NAMES[: len(popped)]
+
+
+def test_an_abandoned_sort_does_not_keep_the_members_that_are_removed_later(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sorted_sets, "_ORDERED_AT_ONCE_MAX", 1)
+    monkeypatch.setattr(ordering, "SLICE_MEMBERS", 2)
+    server.slow.send(line("ZRANGE z 0 0"))
+    server.tick()
+    assert not server.slow.take()
+    assert server.reply("CLIENT KILL TYPE normal") == 1
+    members = [f"{number}{'x' * 500}" for number in range(200)]
+    for member in members:
+        server.reply(f"ZADD z 1 {member}", f"ZREM z {member}")
+    value = server.keyspace.databases[0].find_cached(b"z")
+    assert reachable_bytes(value) < sum(map(len, members)) // 4
+    assert server.reply("ZRANGE z 0 -1") == NAMES
+
+
+def reachable_bytes(root: object) -> int:
+    """Returns the total length of the byte strings that an object keeps alive."""
+    found, due = {}, [root]
+    while due:
+        one = due.pop()
+        if id(one) not in found and not (callable(one) or isinstance(one, ModuleType)):
+            found[id(one)] = one
+            due += gc.get_referents(one)
+    return sum([len(one) for one in found.values() if isinstance(one, bytes)])
 
 
 def test_a_writer_waits_for_a_rename_and_a_reader_does_not(server: Server) -> None:
