@@ -208,6 +208,11 @@ class Collection(abc.ABC):
         """Reads a short range at an end of a part, so that removing it cannot fail."""
         return
 
+    def removal_bytes(self, index: int) -> int:
+        """Returns the average bytes that are read to remove an element of the range at `index`."""
+        del index
+        return 0
+
     def resident_bytes(self) -> int:
         """Returns the estimated memory of the elements that a part keeps between ticks."""
         return 0

@@ -378,6 +378,7 @@ class NumberedDatabases:
             (other.get(database, database), key): entry
             for (database, key), entry in self._state.deleted.items()
         }
+        self._state.on_disk.swap(first, second)
         hidden = self._state.with_hidden_fields
         hidden |= {(other.get(database, database), key) for database, key in hidden}
         self._state.has_uncached_keys = True  # loading may have passed only one of them

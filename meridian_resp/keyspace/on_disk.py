@@ -239,9 +239,17 @@ class OnDisk(Generic[D]):
         value = entry.value
         if isinstance(value, (bytes, Unloaded)) or self._fits(value.memory_bytes()):
             return
-        if value not in self.watched and self._must_leave(entry, value):
+        if (oversized := self.watched.get(value)) is not None:
+            oversized.database, oversized.key = database, key  # RENAME and MOVE keep the value
+        elif self._must_leave(entry, value):
             value.is_needed_whole = False
             self.watched[value] = _Oversized(database, key, self._state.now_ms + _FIRST_CHECK_MS)
+
+    def swap(self, first: D, second: D) -> None:
+        """Must be called when two databases have exchanged their contents."""
+        other = {first: second, second: first}
+        for oversized in filter(None, self.watched.values()):
+            oversized.database = other.get(oversized.database, oversized.database)
 
     def _must_leave(self, entry: Entry, value: Collection) -> bool:
         if self._state.has_memory_limit or entry.fields_due_ms or self._fits(value.memory_bytes()):

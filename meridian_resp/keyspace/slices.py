@@ -62,6 +62,6 @@ def remove_slice(value: Collection, summary: Summary) -> Steps[Summary]:
     except NotInMemory as missing:
         yield from missing.load
     (index, count), *others = summary.removals
-    left = max(count - SLICE_ELEMENTS, 0)
+    left = max(count - slice_length(1, value.removal_bytes(index)), 0)
     value.shorten(index, count, by=count - left)
     return Summary.of(value, [(index, left), *others] if left else others)

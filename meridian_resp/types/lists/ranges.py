@@ -195,7 +195,8 @@ def ltrim(context: Context, arguments: list[bytes]) -> Reply:
         ranges = [(stop, length - stop)] if stop < length else []
         if start:
             ranges.append((0, start))
-        if is_long(length - stop + start):
+        removed = length - stop + start
+        if is_long(removed, removed * current.removal_bytes(0)):
             context.effects.remove_ranges(context.database, arguments[1], Kind.LIST, ranges)
         else:
             for index, count in ranges:

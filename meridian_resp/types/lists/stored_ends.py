@@ -8,9 +8,9 @@ wherever it is.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace import stored_elements
 from meridian_resp.keyspace.value_records import LIST_ELEMENT
@@ -20,6 +20,9 @@ from storage.errors import CorruptionError
 if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Summary
     from meridian_resp.keyspace.stored_elements import Numbered, StoredElements
+
+#: A read keeps the elements before its range only if they fill at most this many slices (16 MB).
+_KEPT_SLICES_MAX: Final = 128
 
 
 class StoredEnds:
@@ -55,9 +58,14 @@ class StoredEnds:
         near, far = (start, stop) if is_left else (length - stop, length - start)
         if far > stored_elements.RANGE_ELEMENTS_MAX:
             self._stored.load_whole()
-        # With one more element, the position of the end is known after the range is popped. A push
-        # then uses a position again, so no tombstones collect within the list.
-        found = [element for _, element in islice(self.reach(is_left, far + 1), near, far)]
+        elements: Iterable[Numbered]
+        if near > _KEPT_SLICES_MAX * self._stored.slice_length:
+            elements = self._walk(is_left)
+        else:
+            # With one more element, the position of the end is known after the range is popped. A
+            # push then uses a position again, so no tombstones collect within the list.
+            elements = self.reach(is_left, far + 1)
+        found = [element for _, element in islice(elements, near, far)]
         return found if is_left else found[::-1]
 
     def between(self, start: int, stop: int) -> Iterator[bytes]:
@@ -67,20 +75,34 @@ class StoredEnds:
         """Returns an end after extending it to `count` elements, or to the whole list."""
         end, other = self._ends[is_left], self._ends[not is_left]
         if len(end) < count and self._middle:
-            stored, low, high = self._stored, self._low, self._high
-            wanted = min(max(count - len(end), stored.read_ahead), self._middle)
-            if is_left:
-                found = stored.read(low, high, POSITION_BYTES, wanted)
-            else:
-                found = stored.read_backwards(low, high, POSITION_BYTES, wanted, STRIDE)
-            if len(found) < wanted:
-                raise CorruptionError("", None, "elements of a list are missing")
+            wanted = min(max(count - len(end), self._stored.read_ahead), self._middle)
+            found, self._low, self._high = self._read(is_left, self._low, self._high, wanted)
             end += found
             self._middle -= wanted
-            self._low, self._high = (end[-1][0] + 1, high) if is_left else (low, end[-1][0] - 1)
         while len(end) < count and other:
             end.append(other.pop())
         return end
+
+    def _walk(self, is_left: bool) -> Iterator[Numbered]:
+        """Yields all elements from one end, and keeps none of those that it reads."""
+        yield from self._ends[is_left]
+        low, high, length = self._low, self._high, self._stored.slice_length
+        for remaining in range(self._middle, 0, -length):
+            found, low, high = self._read(is_left, low, high, min(length, remaining))
+            yield from found
+        yield from reversed(self._ends[not is_left])
+
+    def _read(
+        self, is_left: bool, low: int, high: int, count: int
+    ) -> tuple[list[Numbered], int, int]:
+        """Returns the outermost elements within two bounds, and the bounds of the others."""
+        if is_left:
+            found = self._stored.read(low, high, POSITION_BYTES, count)
+        else:
+            found = self._stored.read_backwards(low, high, POSITION_BYTES, count, STRIDE)
+        if len(found) < count:
+            raise CorruptionError("", None, "elements of a list are missing")
+        return (found, found[-1][0] + 1, high) if is_left else (found, low, found[-1][0] - 1)
 
     def outermost_position(self, is_left: bool) -> int:
         end, other = self._ends[is_left], self._ends[not is_left]

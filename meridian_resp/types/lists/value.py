@@ -301,6 +301,10 @@ class _ListPart(List):
     def prepare_removal(self, index: int, count: int) -> None:
         self._ends.reach(not index, count + 1)
 
+    def removal_bytes(self, index: int) -> int:
+        del index
+        return self.content_bytes // self.count
+
     def bounds(self) -> tuple[bytes, bytes]:
         first, last = self._ends.outermost_position(True), self._ends.outermost_position(False)
         return first.to_bytes(POSITION_BYTES), (last + 1).to_bytes(POSITION_BYTES)

@@ -495,6 +495,10 @@ class _StreamPart(Stream):
     def prepare_removal(self, index: int, count: int) -> None:
         self._stored_entries.read_first(count)
 
+    def removal_bytes(self, index: int) -> int:
+        """Only the range at 0 has entries. The others stand for groups and consumers."""
+        return 0 if index else self.content_bytes // self.count
+
     def resident_bytes(self) -> int:
         entry_bytes = self.element_bytes + self.content_bytes // self.count
         return self._read_ahead * entry_bytes + (self.count - len(self.entries)) * _PENDING_BYTES

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import tracemalloc
 from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
@@ -17,6 +18,7 @@ from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.stored_elements import StoredElements
 from meridian_resp.keyspace.values import Entry, live_bytes
 from meridian_resp.server.value_loading import ValueLoading
+from meridian_resp.types.lists import stored_ends
 from meridian_resp.types.streams.stored_entries import StoredEntries
 from storage import key_order
 from storage.errors import CorruptionError
@@ -198,6 +200,47 @@ def test_an_oversized_collection_stays_while_commands_need_it_whole(
         server.pass_s(40)
         assert server.reply("ZSCORE z new") == "1"
     assert len(loads) == 1 and not is_whole(server, "z")
+
+
+@pytest.mark.parametrize("moving", ["RENAME s r", "MOVE s 1", "SWAPDB 0 1"])
+def test_an_oversized_collection_leaves_the_cache_after_a_move(
+    server: Server, moving: str
+) -> None:
+    server.reply("SMEMBERS s", moving)
+    for _ in range(3):
+        server.pass_s(61)
+        server.reply("PING")
+    assert server.keyspace.state.cache_bytes < CACHE_BYTES // 4
+
+
+@pytest.mark.parametrize(
+    ("adding", "command"),
+    [
+        ("RPUSH k", "LINDEX k 70"),
+        ("RPUSH k", "LRANGE k -71 -70"),
+        ("RPUSH k", "LTRIM k -1 -1"),
+        ("RPUSH k", "LTRIM k 0 0"),
+        ("XADD k * f", "XTRIM k MAXLEN 1"),
+    ],
+)
+def test_long_elements_that_a_command_passes_are_not_in_memory_at_once(
+    monkeypatch: pytest.MonkeyPatch, adding: str, command: str
+) -> None:
+    monkeypatch.setattr(stored_ends, "_KEPT_SLICES_MAX", 4)
+    server, last = Server(), "XLEN k" if adding[0] == "X" else "LRANGE k 0 0"
+    for number in range(140):
+        server.ask(server.client, request(*adding.split(), f"{number:03}" * 40_000))
+    on_disk = cold(server)
+    tracemalloc.start()
+    try:
+        found = replies(on_disk, command, last)
+        while on_disk.keyspace.large.clean_up():
+            on_disk.reactor.end_tick()
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert found == replies(server, command, last)
+    assert peak < 3 << 20
 
 
 @pytest.mark.parametrize(
@@ -478,6 +521,19 @@ def test_a_failed_read_changes_nothing(
         assert replies(one, command) == expected_reply
         assert replies(one, *reading) == expected.replies(*reading)
     assert number > 2 and reply == expected_reply
+
+
+@pytest.mark.parametrize(("push", "read"), [("RPUSH", "55 70"), ("LPUSH", "-70 -55")])
+def test_a_range_may_reach_the_new_elements_at_the_other_end(
+    server: Server,
+    loads: list[type[Collection]],
+    monkeypatch: pytest.MonkeyPatch,
+    push: str,
+    read: str,
+) -> None:
+    monkeypatch.setattr(stored_ends, "_KEPT_SLICES_MAX", 1)
+    commands = "MULTI", f"{push} l {' '.join(NAMES)}", f"LRANGE l {read}", "EXEC"
+    assert replies(server, *commands) == reference().replies(*commands) and not loads
 
 
 def test_a_part_follows_its_database(server: Server) -> None:
