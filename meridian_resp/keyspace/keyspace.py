@@ -70,6 +70,8 @@ from storage.keys import (
 #: Size of long values written in a tick after which the current turn ends, and scripts and
 #: transactions wait for the next tick.
 TICK_BATCH_BYTES_MAX: Final = 16 << 20
+#: The same limit while flushes are far behind.
+_SLOWED_BATCH_BYTES_MAX: Final = 1 << 20
 #: Limit of the copies of long keys in the element records of a command: a quarter of a batch.
 _REPEATED_KEY_BYTES_MAX = 256 << 20
 #: With this much free cache, most ticks skip summing the cache sizes. That saves 10 % of a short
@@ -526,6 +528,13 @@ class Keyspace:
         """Returns the error of `abandon_tick`, and forgets it; empty if the tick may be logged."""
         text, self._abandoned = self._abandoned, ""
         return text
+
+    def slow_down(self) -> None:
+        """Lowers the limit of the long values in this tick. Must be called at its start.
+
+        Pauses between ticks are not enough: a short command such as EXPIRE can write a long value.
+        """
+        self.state.long_bytes = TICK_BATCH_BYTES_MAX - _SLOWED_BATCH_BYTES_MAX
 
     def commit(self) -> int | None:
         """Appends all changes since the last commit to the log.

@@ -190,6 +190,8 @@ class Reactor:
         self._context.begin_tick(self._io.wall_ms())
         self._follow_refusal()
         turns.pressure_s = self._engine.delay_s()
+        if turns.pressure_s > _PAUSE_ALL_S:
+            self._keyspace.slow_down()
         if self._cluster is not None:
             events = self._serve_nodes(self._cluster, events)
             deadline = monotonic() + length_s

@@ -528,6 +528,25 @@ def test_a_turn_ends_after_16_mb_of_appends(
     assert server.node.keyspace.state.long_bytes == 0
 
 
+@pytest.mark.parametrize("commands", [["EXPIRE k%d 100"], ["MULTI", "EXPIRE k%d 100", "EXEC"]])
+def test_short_commands_that_write_much_are_slowed_down_by_back_pressure(
+    commands: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = SimulatedServer().open()
+    client, engine = server.connect(), server.node.engine
+    for number in range(20):
+        server.ask(client, request("SET", f"k{number}", b"x" * 300_000))
+    monkeypatch.setattr(engine, "delay_s", lambda: 0.05)
+    for number in range(20):
+        client.send(b"".join([line(one.replace("%d", str(number))) for one in commands]))
+    counts = []
+    for _ in range(20):
+        server.tick()
+        server.pass_s(0.06)
+        counts.append(client.take().count(b":1"))
+    assert max(counts) <= 4 and sum(counts) == 20
+
+
 @pytest.mark.parametrize("name", ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"])
 def test_a_subscription_restricts_the_rest_of_its_pipeline(name: str) -> None:
     server, client = server_and_client()
