@@ -16,6 +16,8 @@ SLICE_ELEMENTS = 150
 _SLICE_BYTES: Final = 128 << 10
 #: Work of up to this many slices is done at once.
 _SLICES_AT_ONCE = 8
+#: Limit of the elements of a list on disk that a command keeps only to pass or trim them.
+KEPT_BYTES_MAX = 16 << 20
 _ELEMENT: Final = int(RecordType.ELEMENT)
 
 

@@ -19,6 +19,8 @@ V = TypeVar("V")
 PART_COUNT_PEAK: Final = 1 << 64
 #: HSCAN and its relatives read at most this many records for each name that they may return.
 _PASSED_PER_NAME: Final = 10
+#: They return fewer names than asked for once they have read this much.
+_SCAN_BYTES_MAX = 16 << 20
 #: Where the key suffix of a name has its CRC.
 _CRC: Final = slice(1, 5)
 _CRC_MAX: Final = 0xFFFFFFFF
@@ -77,15 +79,17 @@ class StoredDict(MutableMapping[bytes, V]):
             for kind in NAME_KINDS
         ]
         taken: list[Element] = []
-        following, previous = 0, b""
+        following, previous, size = 0, b"", 0
         for passed, (suffix, payload) in enumerate(heapq.merge(*scans, key=_crc_of)):
             crc = suffix[_CRC]
-            if crc != previous and (len(taken) >= count or passed >= _PASSED_PER_NAME * count):
+            is_full = len(taken) >= count or size > _SCAN_BYTES_MAX
+            if crc != previous and (is_full or passed >= _PASSED_PER_NAME * count):
                 following = int.from_bytes(crc)
                 break
             previous = crc
             if payload is not None:
                 taken.append((suffix, payload))
+                size += len(payload)
         stored.seen.update(taken)
         return following, list(payloads_by_name(taken))
 

@@ -9,7 +9,6 @@ import pytest
 from meridian_resp.__main__ import main
 from meridian_resp.keyspace import on_disk, slices, stored_elements, value_records
 from meridian_resp.keyspace.collection import OwnChange, Unloaded
-from meridian_resp.types.lists import stored_ends
 
 
 def keep_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -22,7 +21,7 @@ def keep_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stored_elements, "READ_AHEAD_MAX", 2)
     monkeypatch.setattr(stored_elements, "RANGE_ELEMENTS_MAX", 15 * slices.SLICE_ELEMENTS)
     monkeypatch.setattr(stored_elements, "_SURPLUS_MAX", 1)
-    monkeypatch.setattr(stored_ends, "_KEPT_SLICES_MAX", 1)
+    monkeypatch.setattr(slices, "KEPT_BYTES_MAX", 20)
     apply = Unloaded.apply
 
     def apply_without_storage(self: Unloaded, change: OwnChange) -> None:

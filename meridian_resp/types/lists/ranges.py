@@ -15,8 +15,8 @@ from meridian_resp.commands.declarations import EXTEND, KEY, LOOK, READ, UPDATE,
 from meridian_resp.commands.long_work import SLICE_ITEMS, long_reply
 from meridian_resp.commands.reading import length_reply, read_collection, read_elements
 from meridian_resp.errors import NO_SUCH_KEY, SYNTAX, CommandError
+from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.kinds import Kind
-from meridian_resp.keyspace.slices import is_long
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     EMPTY_ARRAY,
@@ -196,7 +196,7 @@ def ltrim(context: Context, arguments: list[bytes]) -> Reply:
         if start:
             ranges.append((0, start))
         removed = length - stop + start
-        if is_long(removed, removed * current.removal_bytes(0)):
+        if slices.is_long(removed) or removed * current.removal_bytes(0) > slices.KEPT_BYTES_MAX:
             context.effects.remove_ranges(context.database, arguments[1], Kind.LIST, ranges)
         else:
             for index, count in ranges:

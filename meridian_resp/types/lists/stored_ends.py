@@ -8,11 +8,11 @@ wherever it is.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from meridian_resp.keyspace import stored_elements
+from meridian_resp.keyspace import slices, stored_elements
 from meridian_resp.keyspace.value_records import LIST_ELEMENT
 from meridian_resp.types.lists.positions import POSITION_BYTES, STRIDE
 from storage.errors import CorruptionError
@@ -20,9 +20,6 @@ from storage.errors import CorruptionError
 if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import Summary
     from meridian_resp.keyspace.stored_elements import Numbered, StoredElements
-
-#: A read keeps the elements before its range only if they fill at most this many slices (16 MB).
-_KEPT_SLICES_MAX: Final = 128
 
 
 class StoredEnds:
@@ -38,6 +35,10 @@ class StoredEnds:
         self._middle = summary.count
         self._low = int.from_bytes(summary.bounds[0])
         self._high = int.from_bytes(summary.bounds[1]) - 1
+        #: The size of the elements that were moved to the ends since `shrink`.
+        self._kept_bytes = 0
+        #: Where `_read_far` last began, as (index, position). A change of the list clears it.
+        self._mark: tuple[int, int] | None = None
 
     def __len__(self) -> int:
         return len(self._ends[0]) + self._middle + len(self._ends[1])
@@ -58,14 +59,14 @@ class StoredEnds:
         near, far = (start, stop) if is_left else (length - stop, length - start)
         if far > stored_elements.RANGE_ELEMENTS_MAX:
             self._stored.load_whole()
-        elements: Iterable[Numbered]
-        if near > _KEPT_SLICES_MAX * self._stored.slice_length:
-            elements = self._walk(is_left)
-        else:
-            # With one more element, the position of the end is known after the range is popped. A
-            # push then uses a position again, so no tombstones collect within the list.
-            elements = self.reach(is_left, far + 1)
-        found = [element for _, element in islice(elements, near, far)]
+        end = self._ends[is_left]
+        while len(end) < near and self._kept_bytes <= slices.KEPT_BYTES_MAX:
+            self.reach(is_left, min(near, len(end) + self._stored.slice_length))
+        if near and len(end) <= far and self._middle and self._kept_bytes > slices.KEPT_BYTES_MAX:
+            return self._read_far(start, stop)
+        # With one more element, the position of the end is known after the range is popped. A
+        # push then uses a position again, so no tombstones collect within the list.
+        found = [element for _, element in islice(self.reach(is_left, far + 1), near, far)]
         return found if is_left else found[::-1]
 
     def between(self, start: int, stop: int) -> Iterator[bytes]:
@@ -79,18 +80,28 @@ class StoredEnds:
             found, self._low, self._high = self._read(is_left, self._low, self._high, wanted)
             end += found
             self._middle -= wanted
+            self._kept_bytes += sum([len(element) for _, element in found])
         while len(end) < count and other:
             end.append(other.pop())
         return end
 
-    def _walk(self, is_left: bool) -> Iterator[Numbered]:
-        """Yields all elements from one end, and keeps none of those that it reads."""
-        yield from self._ends[is_left]
-        low, high, length = self._low, self._high, self._stored.slice_length
-        for remaining in range(self._middle, 0, -length):
-            found, low, high = self._read(is_left, low, high, min(length, remaining))
-            yield from found
-        yield from reversed(self._ends[not is_left])
+    def _read_far(self, start: int, stop: int) -> list[bytes]:
+        """Reads a range without keeping the elements before it. The middle must not be empty.
+
+        It counts from the nearest known point: a position with `index` elements below it.
+        """
+        low, high = self.outermost_position(True), self.outermost_position(False)
+        head = len(self._ends[True])
+        known = [(head, self._low), (head + self._middle, self._high + 1), self._mark]
+        index, position = min(filter(None, known), key=lambda point: abs(point[0] - start))
+        while index != start:
+            count = min(abs(start - index), self._stored.slice_length)
+            if index < start:
+                index, position = index + count, self._read(True, position, high, count)[1]
+            else:
+                index, position = index - count, self._read(False, low, position - 1, count)[2] + 1
+        self._mark = index, position
+        return [element for _, element in self._read(True, position, high, stop - start)[0]]
 
     def _read(
         self, is_left: bool, low: int, high: int, count: int
@@ -118,13 +129,16 @@ class StoredEnds:
         """Returns the position of the element."""
         position = self.outermost_position(is_left) + (-STRIDE if is_left else STRIDE)
         self._ends[is_left].appendleft((position, element))
+        self._mark = None
         return position
 
     def pop(self, is_left: bool) -> Numbered:
         """The element must have been read by this command."""
+        self._mark = None
         return self.reach(is_left, 1).popleft()
 
     def shrink(self) -> None:
+        self._kept_bytes = 0
         for is_left, end in enumerate(self._ends):
             while len(end) > self._stored.read_ahead + 1:
                 position, _ = end.pop()

@@ -130,6 +130,10 @@ class Timeline:
         item = next(self._items.irange(prefix), b"")
         return item if item.startswith(prefix) else None
 
+    def peek(self, entry_id: int) -> bytes | None:
+        """Like `get`, for an item that the command does not remove; see `StoredEntries.peek`."""
+        return self.get(entry_id)
+
     def count_below(self, entry_id: int, limit: int = 0) -> int:
         """Counting may stop at a positive `limit`, which saves time for entries on disk."""
         if entry_id > ID_MAX:

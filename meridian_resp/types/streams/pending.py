@@ -176,7 +176,7 @@ class _Claim:
     _tag: bytes = attrs.Factory(lambda self: tag_of(self.consumer), takes_self=True)
 
     def examine(self, entry_id: int) -> None:
-        entry, pending = self.stream.entries.get(entry_id), self.group.pending.get(entry_id)
+        entry, pending = self.stream.entries.peek(entry_id), self.group.pending.get(entry_id)
         if entry is None:
             if pending is not None:
                 self.records.append(self.group.delivery_removal(entry_id))

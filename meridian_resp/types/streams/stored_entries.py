@@ -83,6 +83,12 @@ class StoredEntries:
         payload = self._stored.get((_ENTRY + entry_id).to_bytes(_SUFFIX_BYTES))
         return None if payload is None else self._item(_ENTRY + entry_id, payload)
 
+    def peek(self, entry_id: int) -> bytes | None:
+        """Like `get`, but the entry does not stay in memory, so the command must not remove it."""
+        item = self.get(entry_id)
+        self._stored.seen.pop((_ENTRY + entry_id).to_bytes(_SUFFIX_BYTES), None)
+        return item
+
     def between(
         self, start: int, end: int = ID_MAX, limit: int = 0, *, backwards: bool = False
     ) -> tuple[int, Iterator[bytes]]:

@@ -13,12 +13,11 @@ import trio
 from sortedcontainers import SortedList
 
 from meridian_resp.config.choices import Permission
-from meridian_resp.keyspace import slices, stored_elements, value_records
+from meridian_resp.keyspace import slices, stored_dict, stored_elements, value_records
 from meridian_resp.keyspace.collection import Collection, Unloaded
 from meridian_resp.keyspace.stored_elements import StoredElements
 from meridian_resp.keyspace.values import Entry, live_bytes
 from meridian_resp.server.value_loading import ValueLoading
-from meridian_resp.types.lists import stored_ends
 from meridian_resp.types.streams.stored_entries import StoredEntries
 from storage import key_order
 from storage.errors import CorruptionError
@@ -221,26 +220,92 @@ def test_an_oversized_collection_leaves_the_cache_after_a_move(
         ("RPUSH k", "LTRIM k -1 -1"),
         ("RPUSH k", "LTRIM k 0 0"),
         ("XADD k * f", "XTRIM k MAXLEN 1"),
+        ("XADD k * f", "XAUTOCLAIM k g other 3600000 0 COUNT 20"),
+        ("XADD k * f", "XAUTOCLAIM k g other 0 0 JUSTID"),
     ],
 )
 def test_long_elements_that_a_command_passes_are_not_in_memory_at_once(
     monkeypatch: pytest.MonkeyPatch, adding: str, command: str
 ) -> None:
-    monkeypatch.setattr(stored_ends, "_KEPT_SLICES_MAX", 4)
+    monkeypatch.setattr(slices, "KEPT_BYTES_MAX", 500_000)
     server, last = Server(), "XLEN k" if adding[0] == "X" else "LRANGE k 0 0"
-    for number in range(140):
-        server.ask(server.client, request(*adding.split(), f"{number:03}" * 40_000))
-    on_disk = cold(server)
-    tracemalloc.start()
-    try:
-        found = replies(on_disk, command, last)
-        while on_disk.keyspace.large.clean_up():
-            on_disk.reactor.end_tick()
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
+    add_long_elements(server, adding)
+    if "CLAIM" in command:
+        reading = "redis.call('XREADGROUP','GROUP','g','first','STREAMS','k','>')"
+        assert server.reply("XGROUP CREATE k g 0", f"EVAL return#{reading}[1][2] 1 k") == 140
+    found, peak = replies_and_peak_bytes(cold(server), command, last)
     assert found == replies(server, command, last)
     assert peak < 3 << 20
+
+
+def add_long_elements(server: Server, adding: str) -> None:
+    for number in range(140):
+        server.ask(server.client, request(*adding.split(), f"{number:03}" * 40_000))
+
+
+def replies_and_peak_bytes(server: Server, *commands: str) -> tuple[str, int]:
+    tracemalloc.start()
+    try:
+        found = replies(server, *commands)
+        while server.keyspace.large.clean_up():
+            server.reactor.end_tick()
+        return found, tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def test_long_elements_among_many_short_ones_are_not_in_memory_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(slices, "KEPT_BYTES_MAX", 500_000)
+    monkeypatch.setattr(slices, "SLICE_ELEMENTS", 4)
+    server = Server()
+    add_long_elements(server, "RPUSH k")
+    server.reply("RPUSH k" + " short" * 10_000)
+    found, peak = replies_and_peak_bytes(cold(server), "LINDEX k 141")
+    assert "short" in found and peak < 3 << 20
+
+
+def test_a_scan_of_long_members_returns_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stored_dict, "_SCAN_BYTES_MAX", 500_000)
+    server = Server()
+    add_long_elements(server, "SADD k")
+    server = cold(server)
+    assert replies_and_peak_bytes(server, "SSCAN k 0 MATCH none COUNT 1000")[1] < 3 << 20
+    counting = """
+        local cursor, count = '0', 0
+        repeat
+            local page = redis.call('SSCAN', 'k', cursor, 'COUNT', 1000)
+            cursor, count = page[1], count + #page[2]
+        until cursor == '0'
+        return count
+    """
+    assert server.ask(server.client, request("EVAL", counting, "1", "k")) == b":140\r\n"
+
+
+@pytest.mark.parametrize("indexes", [range(140), range(139, -1, -1)])
+def test_a_loop_over_a_list_does_not_start_at_an_end_each_time(
+    monkeypatch: pytest.MonkeyPatch, indexes: range
+) -> None:
+    monkeypatch.setattr(slices, "KEPT_BYTES_MAX", 500_000)
+    server = Server()
+    add_long_elements(server, "RPUSH k")
+    server = cold(server, cache_bytes=1 << 20)
+    reads = [f"EVAL return(redis.call('LINDEX','k',{one}):sub(1,3)) 1 k" for one in indexes]
+    found, peak = replies_and_peak_bytes(server, "MULTI", *reads, "EXEC")
+    assert found.endswith(f"{[f'{one:03}' for one in indexes]}]") and peak < 3 << 20
+    entry: Any = server.keyspace.databases[0].find_cached(b"k")
+    assert entry.value.stored.scanned < 10 * len(indexes)
+
+
+def test_a_trim_of_a_few_long_elements_is_not_done_in_slices() -> None:
+    """In a cluster, the slices would abort the next transaction that watches the key."""
+    server = Server()
+    add_long_elements(server, "RPUSH k")
+    server = cold(server, cache_bytes=1 << 20)
+    server.reply("LTRIM k 20 -1")
+    entry: Any = server.keyspace.databases[0].find_cached(b"k")
+    assert not entry.value.summary.removals
 
 
 @pytest.mark.parametrize(
@@ -523,6 +588,24 @@ def test_a_failed_read_changes_nothing(
     assert number > 2 and reply == expected_reply
 
 
+@pytest.mark.parametrize("seed", range(effort(3, 100)))
+def test_reads_far_from_the_ends_follow_the_changes_of_a_list(
+    server: Server, loads: list[type[Collection]], monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(slices, "KEPT_BYTES_MAX", 1)
+    monkeypatch.setattr(stored_elements, "READ_AHEAD_MAX", 2)
+    rng, expected = Random(seed), reference()
+    assert server.reply("RPUSH l " + " ".join(NAMES[:40])) == 100
+    expected.replies("RPUSH l " + " ".join(NAMES[:40]))
+    for number in range(100):
+        commands = ["MULTI"]
+        for index in rng.choices(range(-45, 45), k=4):
+            change = rng.choice("LR") + rng.choice([f"PUSH l n{number}", "POP l"])
+            commands += [change, f"LINDEX l {index}", f"LINDEX l {index + rng.randint(-5, 5)}"]
+        assert replies(server, *commands, "EXEC") == expected.replies(*commands, "EXEC")
+    assert not loads
+
+
 @pytest.mark.parametrize(("push", "read"), [("RPUSH", "55 70"), ("LPUSH", "-70 -55")])
 def test_a_range_may_reach_the_new_elements_at_the_other_end(
     server: Server,
@@ -531,7 +614,7 @@ def test_a_range_may_reach_the_new_elements_at_the_other_end(
     push: str,
     read: str,
 ) -> None:
-    monkeypatch.setattr(stored_ends, "_KEPT_SLICES_MAX", 1)
+    monkeypatch.setattr(slices, "KEPT_BYTES_MAX", 1)
     commands = "MULTI", f"{push} l {' '.join(NAMES)}", f"LRANGE l {read}", "EXEC"
     assert replies(server, *commands) == reference().replies(*commands) and not loads
 
