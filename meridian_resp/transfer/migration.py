@@ -210,7 +210,11 @@ class _Migration:
                 raise OSError
             with trio.fail_after(self._timeout_s):
                 stream = await trio.open_tcp_stream(host.decode(), port)
-        except (OSError, UnicodeError, RuntimeError, trio.TooSlowError):  # a lookup needs a thread
+        except (OSError, UnicodeError, RuntimeError, trio.TooSlowError) as failure:
+            # RuntimeError: a lookup got no thread. Trio keeps the error of each attempt in a
+            # reference cycle, which the server would never collect.
+            for attempt in getattr(failure.__cause__, "exceptions", ()):
+                attempt.__traceback__ = None
             self._failure = "IOERR error or timeout connecting to the client"
             return
         async with stream:

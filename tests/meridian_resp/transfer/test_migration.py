@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import socket
 from random import Random
 
 import pytest
@@ -102,6 +104,24 @@ async def test_a_key_stays_if_no_thread_can_look_up_the_target(no_threads: None)
         await client.ask("SET k v")
         assert (await client.ask("MIGRATE localhost 1 k 0 5000")).startswith(b"-IOERR")
         assert await client.ask("EXISTS k") == b":1\r\n"
+
+
+async def test_a_refused_connection_leaves_no_reference_cycle() -> None:
+    """A server never collects old cycles."""
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("SET k v")
+        gc.collect()
+        gc.disable()
+        try:
+            with socket.socket() as unused:
+                unused.bind(("127.0.0.1", 0))
+                port = unused.getsockname()[1]
+                assert (await client.ask(f"MIGRATE 127.0.0.1 {port} k 0 5000"))[:6] == b"-IOERR"
+            errors = [one for one in gc.get_objects() if type(one) is ConnectionRefusedError]
+        finally:
+            gc.enable()
+        assert not [one for one in errors if str(port) in str(one)]
 
 
 @pytest.mark.parametrize(("first", "second"), [("", ""), (" COPY", ""), ("", " COPY")])
