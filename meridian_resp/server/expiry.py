@@ -13,8 +13,9 @@ Hashes with expiring fields have an index of their own. They are processed one a
 slices, so at most one large hash is being loaded for this purpose.
 
 A cycle takes at most `CYCLE_S`. There are `hz` cycles per second, as part of the server's periodic
-work. While more keys are due, the next cycle follows after `BUSY_S` at the latest. Expiry thus
-takes at most a fifth of the time, and up to half of it with a higher `active-expire-effort`.
+work. While more keys are due, the next cycle follows after `BUSY_S` at the latest. That pause
+shrinks to `CYCLE_S` as expiry falls behind, or writers could add keys faster for good. Expiry thus
+takes a sixth to half of the time. A higher `active-expire-effort` makes the cycles longer.
 """
 
 from __future__ import annotations
@@ -93,9 +94,14 @@ class Expiry:
         """Runs further cycles while more keys are due, until cancelled."""
         while True:
             while self._has_more:
-                await trio.sleep(min(BUSY_S, 1 / self._settings.hz))
+                await trio.sleep(min(self._pause_s(), 1 / self._settings.hz))
                 self._has_more = self._try_cycle()
             await self._wakeup.wait()
+
+    def _pause_s(self) -> float:
+        state = self._keyspace.state
+        lag_ms = max([one.lag_ms(state.now_ms) for one in (state.expiry_index, state.field_index)])
+        return max(BUSY_S / (1 + lag_ms / 1000), CYCLE_S)
 
     def beat(self, now_s: float) -> None:
         """Runs one of the `hz` cycles per second if it is due and `run` is not busy."""

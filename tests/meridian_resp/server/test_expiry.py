@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterable
+from itertools import pairwise
 
 import pytest
 import trio
@@ -230,6 +231,24 @@ def test_more_effort_means_longer_cycles() -> None:
         server.node.expiry._cycle(server.io.monotonic())
         deleted.append(2000 - keys_left(server))
     assert deleted[0] * 2 <= deleted[1]
+
+
+async def test_cycles_follow_faster_while_expiry_is_far_behind(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cycles: list[float] = []
+
+    def make_no_progress() -> bool:
+        server.reactor.begin_tick()
+        cycles.append(trio.current_time())
+        return True
+
+    async with serving() as server:
+        monkeypatch.setattr(server.node.expiry, "_try_cycle", make_no_progress)
+        await LiveClient(server.io.connect()).ask("SET a 1 PX 100")
+        await trio.sleep(10)
+    pauses = [later - earlier for earlier, later in pairwise(cycles)]
+    assert pauses[1] == pytest.approx(BUSY_S) and pauses[-1] == pytest.approx(CYCLE_S)
 
 
 async def test_cycles_follow_hz(autojump_clock: object) -> None:
