@@ -58,6 +58,8 @@ C = TypeVar("C", bound=Collection)
 
 SHARDS: Final = 256
 SHARD_MASK: Final = SHARDS - 1
+#: A slice frees about this much of a dropped cache, and at least one shard.
+_FREED_BYTES: Final = 256 << 10
 #: A hash with more hidden fields is read again, because restoring them has no slices.
 _RESTORED_FIELDS_MAX: Final = 10_000
 
@@ -460,16 +462,17 @@ class Database:
                 del cache[key]
                 self.cache_bytes -= live_bytes(key, ABSENT)
 
-    def drop_cache(self) -> list[dict[bytes, Live]]:
-        """Empties the cache and returns the old shards, which the caller frees in slices."""
+    def drop_cache(self) -> list[list[dict[bytes, Live]]]:
+        """Empties the cache and returns the old shards, in the slices in which they are freed."""
         self.state.jobs.cancel(self)
         self.state.listings.drop_database(self.index)
         self.missing_since.clear()
         old = [shard for shard in self.hot + self.cold if shard]
+        length = 1 + len(old) * _FREED_BYTES // (max(self.cache_bytes, 0) + 1)
         self.cache_bytes = 0
         self.hot = [{} for _ in range(SHARDS)]
         self.cold = [{} for _ in range(SHARDS)]
-        return old
+        return [old[start : start + length] for start in range(0, len(old), length)]
 
     def cached(self) -> Iterator[tuple[bytes, Live]]:
         """Yields all cached keys, for introspection and tests. Must not be kept across ticks."""
@@ -588,8 +591,8 @@ class KeyspaceState:
         self.unapplied: dict[Database, UnappliedWrites] = {}
         #: Changed keys that blocked clients wait for, in order.
         self.ready: OrderedDict[Place, None] = OrderedDict()
-        #: Shards of dropped caches, which are freed in slices.
-        self.garbage: list[dict[bytes, Live]] = []
+        #: Shards of dropped caches, in the slices in which they are freed.
+        self.garbage: list[list[dict[bytes, Live]]] = []
         #: Deleted keys that are still cached, with the log entry that must be applied before they
         #: are dropped; 0 until their tick is appended.
         self.deleted: dict[Place, int] = {}

@@ -639,10 +639,10 @@ class Keyspace:
         """
         assert not self.state.changed
         if self.state.garbage:
-            shard = self.state.garbage.pop()
-            self.counters.freed_keys += len(shard)
-            for live in [live for live in shard.values() if live.__class__ is Entry]:
-                self.large.discard(live)
+            for shard in self.state.garbage.pop():
+                self.counters.freed_keys += len(shard)
+                for live in [live for live in shard.values() if live.__class__ is Entry]:
+                    self.large.discard(live)
         if self.jobs.by_name:
             self.jobs.remove_unneeded()
         if self.state.on_disk.watched:

@@ -141,7 +141,7 @@ def _counters(node: StatisticsSources) -> ServerStatistics:
         keys_evicted=counters.evicted_keys,
         keys_deleted=counters.deleted_keys,
         keys_freed=counters.freed_keys,
-        keys_pending_free=sum(map(len, node.keyspace.state.garbage)),
+        keys_pending_free=sum([sum(map(len, shards)) for shards in node.keyspace.state.garbage]),
         expiry_seconds=node.expiry.spent_s,
         channels=len(node.pubsub.channels.subscribers),
         patterns=len(node.pubsub.patterns.subscribers),

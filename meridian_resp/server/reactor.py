@@ -399,6 +399,8 @@ class Reactor:
         if output.closing:
             self._close_now()
         self._keyspace.trim()
+        if self._keyspace.state.garbage:
+            output.request_tick()
         if self._keyspace.state.new_elements > _NEW_ELEMENTS_MAX:
             self._keyspace.state.new_elements = 0
             gc.collect(1)

@@ -118,7 +118,7 @@ def test_dropping_the_cache_hands_the_shards_over() -> None:
     for number in range(50):
         database.get(b"%d" % number)
     dropped = database.drop_cache()
-    assert sum(len(shard) for shard in dropped) == 50
+    assert sum(len(shard) for shards in dropped for shard in shards) == 50
     assert (database.cache_bytes, list(database.cached())) == (0, [])
     assert len(database.hot) == len(database.cold) == SHARDS
 

@@ -314,13 +314,11 @@ def test_recently_used_keys_survive_an_eviction() -> None:
 def test_dropped_caches_are_freed_in_slices() -> None:
     keyspace = opened(MemoryStore())
     for number in range(1000):
-        put(keyspace, keyspace.databases[0], b"%d" % number, b"v")
+        put(keyspace, keyspace.databases[0], b"%d" % number, b"v" * 10_000)
     keyspace.flush(keyspace.databases[0])
     keyspace.commit()
-    before = len(keyspace.state.garbage)
-    assert before > 100
     keyspace.trim_if_idle()
-    assert before - 1 == len(keyspace.state.garbage)
+    assert 0 < keyspace.counters.freed_keys < 100
 
 
 def test_reported_expired_records_are_due_at_once() -> None:

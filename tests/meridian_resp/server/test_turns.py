@@ -99,3 +99,12 @@ def test_a_wait_that_ends_while_its_session_is_parked(monkeypatch: pytest.Monkey
     server.tick()
     server.step()
     assert client.take() == expected != b""
+
+
+def test_flushed_values_are_freed_without_further_commands() -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    for start in range(0, 2000, 100):
+        server.ask(client, *[f"SET k{one} {'v' * 1000}" for one in range(start, start + 100)])
+    server.ask(client, "FLUSHALL")
+    assert b"lazyfree_pending_objects:0\r\n" in server.ask(client, "INFO memory")
