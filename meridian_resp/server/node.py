@@ -206,7 +206,9 @@ class Node:
             router=self._router,
             monotonic=io.monotonic,
         )
-        self.turns = Turns(io, self.dispatcher, output, self.settings, self.unblock)
+        self.turns = Turns(
+            io, self.dispatcher, self.keyspace.state, output, self.settings, self.unblock
+        )
         self._starting_until_s = io.monotonic() + _STARTING_S
         self._repaired = 0
         #: None without a cluster.

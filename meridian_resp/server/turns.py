@@ -14,13 +14,16 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
 from meridian_resp.protocol.requests import ProtocolError
 from meridian_resp.server.dispatch import TURN_OUTPUT_BYTES_MAX
+from meridian_resp.session.session import InternalSession
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container
 
     from meridian_resp.config.settings import Settings
+    from meridian_resp.keyspace.database import KeyspaceState
     from meridian_resp.server.dispatch import Dispatcher
     from meridian_resp.server.io import Io
     from meridian_resp.server.output import Output
@@ -31,7 +34,7 @@ _COMMANDS_PER_LOOK: Final = 64
 #: If a tick is this much overdue, a turn also ends between those checks, after any slow command.
 #: Ending it sooner would split short pipelines, and cost a second send for each.
 _OVERDUE_S: Final = 0.005
-#: Under back-pressure, a session is parked if it sends more than this many bytes in a turn.
+#: Under back-pressure, a session is parked if it sends or writes more than this in a turn.
 _HEAVY_BYTES: Final = 4096
 
 
@@ -50,12 +53,14 @@ class Turns:
         self,
         io: Io,
         dispatcher: Dispatcher,
+        state: KeyspaceState,
         output: Output,
         settings: Settings,
         unblock: Callable[[Session, str | None], bool],
     ) -> None:
         self._io = io
         self._dispatcher = dispatcher
+        self._state = state
         self._output = output
         self._settings = settings
         self._unblock = unblock
@@ -100,7 +105,7 @@ class Turns:
         except ProtocolError as failure:
             self._refuse_input(session, failure)
             return
-        is_one = len(commands) == 1 and not session.backlog
+        is_one = len(commands) == 1 and not session.backlog and not self.pressure_s
         if is_one and self._dispatcher.run_one(session, commands[0]):
             session.last_active_s = self.started_s
             if not session.is_dirty:
@@ -184,6 +189,7 @@ class Turns:
         end = min(count, at + self._settings.turn_commands_max)
         part = min(end, at + _COMMANDS_PER_LOOK)
         until_s = self.started_s + self._settings.tick_time_max_us / 1e6 + _OVERDUE_S
+        long_bytes = self._state.long_bytes
         done = self._dispatcher.run(session, commands, at, part, until_s)
         while done == part < end and not (session.must_stop or self.is_late()):
             part = min(end, done + _COMMANDS_PER_LOOK)
@@ -193,11 +199,11 @@ class Turns:
         session.command_count += done - at
         if session.replies.ready:
             output.mark_dirty(session)
+        if self.pressure_s and not session.is_closing:
+            self._park_if_heavy(session, long_bytes, has_more=done < count)
         if done < count and not session.is_closing:
             session.backlog, session.backlog_at = commands, done
-            if self.pressure_s:
-                self.park(session)
-            elif not session.is_held_up:
+            if not session.is_held_up:
                 self.queue_to_run(session)
             output.update_interest(session)
             return
@@ -270,6 +276,20 @@ class Turns:
             session.is_parked = True
             self.parked.append(session)
             self._output.update_interest(session)
+
+    def _park_if_heavy(self, session: Session, long_bytes: int, *, has_more: bool) -> None:
+        """Parks a session after a turn that wrote long values or was too short for its commands.
+
+        Args:
+            long_bytes: what the tick had written before. A full tick cuts any turn short.
+        """
+        is_heavy = self._state.long_bytes - long_bytes > _HEAVY_BYTES
+        if has_more:
+            is_heavy = is_heavy or long_bytes <= TICK_BATCH_BYTES_MAX
+        elif isinstance(session, InternalSession):
+            return  # its next request may come from any client
+        if is_heavy:
+            self.park(session)
 
     def parked_for_s(self, now_s: float) -> float:
         """Returns the time until the next parked session may continue."""

@@ -6,7 +6,7 @@ import pytest
 
 from meridian_resp.session.context import Context
 from meridian_resp.session.outcomes import Outcome
-from tests.harness.simulated_server import SimulatedServer, line
+from tests.harness.simulated_server import SimulatedServer, line, request
 
 
 def test_heavy_writers_are_paused_while_flushes_lag(
@@ -108,3 +108,41 @@ def test_flushed_values_are_freed_without_further_commands() -> None:
         server.ask(client, *[f"SET k{one} {'v' * 1000}" for one in range(start, start + 100)])
     server.ask(client, "FLUSHALL")
     assert b"lazyfree_pending_objects:0\r\n" in server.ask(client, "INFO memory")
+
+
+@pytest.mark.parametrize("writes", [["EXPIRE long 99"], ["MULTI", "EXPIRE long 99", "EXEC"]])
+@pytest.mark.parametrize(
+    "commands", [["INCR a", "INCR b"], ["MULTI", "INCR a", "EXEC"], ["EVAL return(1) 0"]]
+)
+def test_light_clients_are_not_parked_because_others_have_filled_the_tick(
+    writes: list[str], commands: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = SimulatedServer().open()
+    heavy, light = server.connect(), [server.connect() for _ in range(10)]
+    assert server.ask(light[-1], request("SET", "long", b"x" * (1 << 20))) == b"+OK\r\n"
+    monkeypatch.setattr(server.node.engine, "delay_s", lambda: 0.05)
+    heavy.send(b"".join(map(line, writes)))  # it is read first
+    for client in light:
+        client.send(b"".join(map(line, commands)))
+    for _ in range(2):
+        server.tick()
+        server.pass_s(0.06)
+    integers = len(set(commands) - {"MULTI", "EXEC"})
+    assert [client.take().count(b":") for client in light] == [integers] * len(light)
+
+
+def test_single_short_commands_that_write_much_are_paused(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = SimulatedServer().open()
+    clients = [server.connect() for _ in range(10)]
+    for number, client in enumerate(clients):
+        server.ask(client, request("SET", f"k{number}", b"x" * 100_000))
+    monkeypatch.setattr(server.node.engine, "delay_s", lambda: 0.05)
+    waiting, counts = clients, []
+    for _ in range(8):
+        for client in waiting:
+            client.send(line(f"EXPIRE k{clients.index(client)} 99"))
+        server.tick()
+        server.pass_s(0.06)
+        waiting = [client for client in clients if client.take()]
+        counts.append(len(waiting))
+    assert counts[0] == len(clients) and counts[2:] == [1] * 6
