@@ -102,7 +102,9 @@ class Indexes:
         self._owners: dict[Index, Definition] = {}
         self._sizes: dict[Index, int] = {}
         self._failures: dict[bytes, _Failure] = {}
-        self._garbage: deque[Steps[None]] = deque()
+        #: Closed indexes, as the steps that free each of them, and its size.
+        self._garbage: deque[tuple[Steps[None], int]] = deque()
+        self._garbage_bytes = 0
         self._must_match = True
         self.size_bytes = 0
 
@@ -199,8 +201,8 @@ class Indexes:
         """Works for a slice, and schedules the next one if necessary."""
         if self._must_match:
             self._match()
-        if self._garbage and next(self._garbage[0], self) is self:
-            self._garbage.popleft()
+        if self._garbage and next(self._garbage[0][0], self) is self:
+            self._garbage_bytes -= self._garbage.popleft()[1]
         while self._busy:
             index = next(iter(self._busy))
             del self._busy[index]
@@ -265,8 +267,10 @@ class Indexes:
         self._busy.pop(index, None)
         self.size_bytes -= self._sizes.pop(index, 0)
         freeing = index.close()
-        if index.size_bytes > _FREED_AT_ONCE_BYTES:
-            self._garbage.append(freeing)
+        # Clients can build and drop indexes faster than they are freed in slices.
+        if index.size_bytes > _FREED_AT_ONCE_BYTES and self._garbage_bytes < self._bytes_max:
+            self._garbage.append((freeing, index.size_bytes))
+            self._garbage_bytes += index.size_bytes
         self._schedule()
 
     # --- changes of the keyspace ---

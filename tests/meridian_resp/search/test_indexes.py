@@ -5,13 +5,14 @@ from __future__ import annotations
 import errno
 import subprocess
 import sys
+import tracemalloc
 from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from meridian_resp.config.replica_parameters import Primary
-from meridian_resp.search import arguments, execution, operations
+from meridian_resp.search import arguments, execution, operations, table
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import FailWhile, crash_at
 from tests.harness.searching import Searcher, pairs
@@ -389,3 +390,22 @@ def test_a_read_in_an_undone_tick_closes_only_its_cursor(
         else:
             assert [first[0], second[0]] == [[4, ["n", "1"]], [4, ["n", "2"]]]
     assert client.ask(f"FT.CURSOR READ i {untouched}")[0] == [4, ["n", "1"]]
+
+
+def test_dropped_indexes_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(table, "_FREED_AT_ONCE", 20)
+    client = Searcher()
+    for number in range(100):
+        client.ask(["HSET", number, "t", " ".join([f"w{number}x{word}" for word in range(30)])])
+    client.ask("CONFIG SET search-memory-mb 2")
+    commands = []
+    for number in range(20):
+        create = f"FT.CREATE i SCHEMA t AS t{number} TEXT"
+        commands += [create, "FT.SEARCH i * LIMIT 0 0", "FT.DROPINDEX i"]
+    tracemalloc.start()
+    try:
+        assert client.pipeline(*commands) == ["OK", [100], "OK"] * 20
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 4 << 20
