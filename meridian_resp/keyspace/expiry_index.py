@@ -74,10 +74,6 @@ class ExpiryIndex:
         """Returns whether `take_due` would return keys at this time."""
         return bool(self._buckets) and self._order[0] < now_ms // BUCKET_MS
 
-    def lag_ms(self, now_ms: int) -> int:
-        """Returns for how long the first key has been due; 0 if none is."""
-        return max(now_ms - (self._order[0] + 1) * BUCKET_MS, 0) if self._buckets else 0
-
     def take_first(self) -> tuple[int, int, bytes] | None:
         """Removes and returns a key of the first bucket, as (bucket, keyspace id, key)."""
         if not self._buckets:

@@ -12,14 +12,18 @@ deleted. So outdated items are pruned, or the index could take far more memory t
 Hashes with expiring fields have an index of their own. They are processed one at a time, in
 slices, so at most one large hash is being loaded for this purpose.
 
-A cycle takes at most `CYCLE_S`. There are `hz` cycles per second, as part of the server's periodic
-work. While more keys are due, the next cycle follows after `BUSY_S` at the latest. That pause
-shrinks to `CYCLE_S` as expiry falls behind, or writers could add keys faster for good. Expiry thus
-takes a sixth to half of the time. A higher `active-expire-effort` makes the cycles longer.
+A cycle takes `CYCLE_S`, or more with a higher `active-expire-effort`. It also deletes the elements
+of long ranges that commands have removed. There are `hz` cycles per second, as part of the
+server's periodic work. While more is due, the next cycle follows after `BUSY_S` at the latest.
+
+Writers could outpace that for good. So when work has been due for a second, expiry is *behind* and
+takes half of the time or more: the pause is `CYCLE_S`, and a cycle that a long tick has delayed is
+longer by that delay. It also takes at least as many due keys as the writers have added.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final
@@ -43,6 +47,14 @@ from storage.wakeup import Wakeup
 
 CYCLE_S: Final = 0.002
 BUSY_S: Final = 0.010
+_BEHIND_AFTER_S: Final = 1.0
+#: Limit of the extra time of a cycle while expiry is behind.
+_EXTRA_S_MAX: Final = 0.25
+#: Up to this many collections with a removed range share one slice per cycle.
+_SHORTENED_MAX: Final = 4
+#: The time for a slice of such a range, without its share of the commit. Slices are counted, not
+#: timed, because that also limits the size of the batch.
+_SLICE_S: Final = 0.00025
 _KEYS_PER_STEP: Final = 50
 _FORGOTTEN_PER_STEP: Final = 2000
 #: An index is pruned if it has twice the necessary number of items, and this many more.
@@ -83,6 +95,10 @@ class Expiry:
         #: Seconds spent in cycles since the start or CONFIG RESETSTAT.
         self.spent_s = 0.0
         self._has_more = True
+        #: Since when each cycle has left work that was due.
+        self._due_since_s = math.inf
+        #: The size of the expiry index after the last cycle.
+        self._index_size = 0
         self._next_at_s = 0.0
         self._wakeup = Wakeup()
         #: The hash whose expired fields are being removed, as (keyspace id, key).
@@ -94,14 +110,15 @@ class Expiry:
         """Runs further cycles while more keys are due, until cancelled."""
         while True:
             while self._has_more:
-                await trio.sleep(min(self._pause_s(), 1 / self._settings.hz))
-                self._has_more = self._try_cycle()
+                now_s, pause_s = self._monotonic(), min(BUSY_S, 1 / self._settings.hz)
+                if self._is_behind(now_s):
+                    pause_s = min(pause_s, CYCLE_S + self._engine.delay_s())
+                await trio.sleep(pause_s)
+                self._has_more = self._try_cycle(late_s=self._monotonic() - now_s - pause_s)
             await self._wakeup.wait()
 
-    def _pause_s(self) -> float:
-        state = self._keyspace.state
-        lag_ms = max([one.lag_ms(state.now_ms) for one in (state.expiry_index, state.field_index)])
-        return max(BUSY_S / (1 + lag_ms / 1000), CYCLE_S)
+    def _is_behind(self, now_s: float) -> bool:
+        return now_s - self._due_since_s > _BEHIND_AFTER_S
 
     def beat(self, now_s: float) -> None:
         """Runs one of the `hz` cycles per second if it is due and `run` is not busy."""
@@ -112,7 +129,7 @@ class Expiry:
         if self._has_more:
             self._wakeup.ring()
 
-    def _try_cycle(self) -> bool:
+    def _try_cycle(self, late_s: float = 0.0) -> bool:
         """Runs a cycle if possible; returns whether more keys are due."""
         # During a pause, keys would be removed from the index but could not be deleted.
         if (
@@ -121,37 +138,35 @@ class Expiry:
             or self._conditions.cramped  # deletions would use up the logs of the followers
             or self._keyspace.state.is_paused
         ):
+            self._due_since_s = math.inf
             return False
         started = self._monotonic()
-        has_more = self._cycle(started)
+        has_more = self._cycle(started, late_s)
+        self._index_size = len(self._keyspace.expiry_index)
         self.spent_s += self._monotonic() - started
         return has_more
 
-    def _cycle(self, started: float) -> bool:
+    def _cycle(self, started: float, late_s: float = 0.0) -> bool:
         """Runs a cycle; returns whether more keys are due."""
         share = min(1 + (self._settings.active_expire_effort - 1) / 6, 2.5)
-        deadline = started + CYCLE_S * share
+        is_behind = self._is_behind(started)
+        length_s = CYCLE_S * share + (min(max(late_s, 0.0), _EXTRA_S_MAX) if is_behind else 0.0)
+        deadline, slices = started + length_s, round(length_s / _SLICE_S) if is_behind else 1
         keyspace = self._keyspace
         self._reactor.begin_tick()
         if keyspace.state.keeps_expired:
-            has_more = self._forget_due() | keyspace.large.clean_up()
+            has_more = self._forget_due() | self._clean_up(slices)
+            self._due_since_s = min(self._due_since_s, started) if has_more else math.inf
             if keyspace.has_changes:
                 self._reactor.end_tick()
             return self._prune(deadline) or has_more
         has_fields = self._hash or keyspace.state.field_index.has_due(keyspace.state.now_ms)
         keys_deadline = (started + deadline) / 2 if has_fields else deadline
-        due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
-        while due:
-            self._look_at(due)
-            is_full = keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX
-            if is_full or self._monotonic() > keys_deadline:
-                break
-            due = keyspace.expiry_index.take_due(keyspace.state.now_ms, _KEYS_PER_STEP)
-        has_more = bool(due)
-        if not has_more:
-            has_more = self._sweep_step()
-        has_more |= self._expire_fields(deadline)
-        has_more |= keyspace.large.clean_up()
+        is_due = self._expire_keys(keys_deadline, _EXTRA_S_MAX if is_behind else 0.0)
+        has_more = is_due or self._sweep_step()
+        is_due |= self._expire_fields(deadline) | self._clean_up(slices)
+        self._due_since_s = min(self._due_since_s, started) if is_due else math.inf
+        has_more |= is_due
         if keyspace.has_changes:
             self._reactor.end_tick()
         has_more |= self._prune(deadline)
@@ -160,6 +175,30 @@ class Expiry:
             # the expiry index, and a new sweep must add them again.
             self._sweep = None
             keyspace.expiry_index.ask_for_sweep()
+        return has_more
+
+    def _expire_keys(self, deadline: float, extra_s: float) -> bool:
+        """Deletes keys that are due; returns whether there may be more.
+
+        Args:
+            extra_s: more time, to be used while the index is larger than after the last cycle.
+        """
+        state = self._keyspace.state
+        while due := state.expiry_index.take_due(state.now_ms, _KEYS_PER_STEP):
+            self._look_at(due)
+            until_s = deadline + (extra_s if len(state.expiry_index) > self._index_size else 0.0)
+            if state.long_bytes > TICK_BATCH_BYTES_MAX or self._monotonic() > until_s:
+                return True
+        return False
+
+    def _clean_up(self, slices: int) -> bool:
+        """Does at most this many slices on large collections; returns whether there are more."""
+        large = self._keyspace.large
+        has_more = large.clean_up()
+        for _ in range(slices - 1):
+            if len(large.shortened) <= _SHORTENED_MAX:
+                break
+            has_more = large.clean_up()
         return has_more
 
     def _prune(self, deadline: float) -> bool:

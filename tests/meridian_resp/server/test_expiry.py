@@ -8,6 +8,7 @@ from itertools import pairwise
 
 import pytest
 import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from meridian_resp.server import expiry
 from meridian_resp.server.expiry import BUSY_S, CYCLE_S
@@ -233,22 +234,46 @@ def test_more_effort_means_longer_cycles() -> None:
     assert deleted[0] * 2 <= deleted[1]
 
 
-async def test_cycles_follow_faster_while_expiry_is_far_behind(
+async def test_cycles_follow_faster_while_expiry_is_behind(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cycles: list[float] = []
 
     def make_no_progress() -> bool:
-        server.reactor.begin_tick()
         cycles.append(trio.current_time())
         return True
 
     async with serving() as server:
-        monkeypatch.setattr(server.node.expiry, "_try_cycle", make_no_progress)
-        await LiveClient(server.io.connect()).ask("SET a 1 PX 100")
-        await trio.sleep(10)
+        monkeypatch.setattr(server.node.keyspace.large, "clean_up", make_no_progress)
+        await trio.sleep(2)
     pauses = [later - earlier for earlier, later in pairwise(cycles)]
     assert pauses[1] == pytest.approx(BUSY_S) and pauses[-1] == pytest.approx(CYCLE_S)
+
+
+def test_expiry_keeps_up_with_long_ticks_that_add_keys() -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    for turn in range(40):
+        server.ask(client, *[f"SET key:{turn}:{n} v PX 100" for n in range(500)])
+        server.pass_s(0.2)
+        server.io.reading_s = CYCLE_S
+        server.node.expiry._try_cycle()
+        server.io.reading_s = 0
+    assert keys_left(server) < 5000
+
+
+async def test_removed_ranges_are_deleted_as_fast_as_long_ticks_add_them(
+    mock_clock: MockClock,
+) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        for turn in range(60):
+            await client.ask(f"RPUSH list:{turn}" + " a" * 2000)
+            await client.ask(f"LTRIM list:{turn} 0 9")
+            mock_clock.jump(0.1)
+            await wait_all_tasks_blocked()
+        assert len(server.node.keyspace.large.shortened) <= 5
+        assert await client.ask("LLEN list:0") == b":10\r\n"
 
 
 async def test_cycles_follow_hz(autojump_clock: object) -> None:
