@@ -48,6 +48,8 @@ class BusyServing:
             earlier = [client] if client.is_dirty else []
         was_dirty, client.is_dirty = client.is_dirty, True
         self._turns.started_s = self._io.monotonic()
+        self._turns.pressure_s = 0.0  # no client can write now, and any may send SCRIPT KILL
+        self._turns.release_parked(self._turns.started_s)
         try:
             self._take_received(client, self._reactor.receive_from_clients())
             for session in output.dirty:

@@ -107,6 +107,18 @@ def test_an_endless_script_is_killed(script: str) -> None:
     assert server.ask(server.other, "PING") == b"+PONG\r\n"
 
 
+def test_a_client_that_back_pressure_has_paused_can_kill_a_script(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    server = BusyServer()
+    monkeypatch.setattr(server.engine, "delay_s", lambda: 1000.0)
+    for _ in range(2):  # the first pause ends at once
+        assert server.ask(server.other, request("SET", "long", "x" * 5000)) == b"+OK\r\n"
+        server.tick()
+    reply, others = server.evaluate("for i = 1, 1e6 do end", "SCRIPT KILL")
+    assert reply.startswith(KILLED) and others == b"+OK\r\n"
+
+
 @pytest.mark.parametrize("work", ["cjson.encode(s)", "s:upper()", "local _ = s .. 'y'"])
 def test_a_script_is_killed_within_a_thousand_slow_operations(work: str) -> None:
     """Each operation takes few Lua instructions, however long its string is."""
