@@ -38,6 +38,12 @@ if TYPE_CHECKING:
 _FREED_ELEMENTS: Final = 1000
 #: If more than this many collections wait to be freed in slices, the oldest one is freed at once.
 _DISCARDED_MAX: Final = 16
+#: Up to this many collections with a removed range share one slice per call of `clean_up`.
+_SHORTENED_MAX: Final = 4
+#: Each tombstone repeats the key, so a slice counts once more for each such part of its key.
+_KEY_BYTES_PER_SLICE: Final = 64
+#: In a cluster, a slice counts this often, because a large entry delays its whole partition.
+_REPLICATED_COST: Final = 16
 #: The approximate size of an element in a table, besides its content and the prefix of its key.
 _RECORD_BYTES: Final = 24
 #: A smaller draft may use the reserve of the disk, so that most keys can be renamed.
@@ -130,8 +136,12 @@ class LargeCollections:
 
     # --- work that no command waits for ---
 
-    def clean_up(self) -> bool:
-        """Does a slice of the remaining work within a tick; returns whether there is more."""
+    def clean_up(self, slices: int = 1) -> bool:
+        """Does a slice of the remaining work within a tick; returns whether there is more.
+
+        Args:
+            slices: how many it may do while many collections have a removed range.
+        """
         state = self._state
         for marker, job_name in list(self.drafts.items()):
             if job_name not in state.jobs.by_name:
@@ -140,12 +150,16 @@ class LargeCollections:
                 if database is not None:
                     state.version += 1
                     database.batch.entries += element_records(marker, [(b"", None)], state.version)
-        if self.shortened:
-            place = next(iter(self.shortened))
-            if not self._shorten(*place):
-                del self.shortened[place]
-        elif self.discarded:
+        if self.discarded and not self.shortened:
             self.free_slice()
+        while self.shortened and slices > 0:
+            database, key = place = next(iter(self.shortened))
+            if not self._shorten(database, key):
+                del self.shortened[place]
+            if len(self.shortened) <= _SHORTENED_MAX:
+                break
+            cost = 1 + len(key) // _KEY_BYTES_PER_SLICE
+            slices -= cost if database.log is None else cost * _REPLICATED_COST
         return bool(self.shortened or self.discarded)
 
     def swap(self, first: Database, second: Database) -> None:

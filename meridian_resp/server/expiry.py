@@ -15,10 +15,11 @@ slices, so at most one large hash is being loaded for this purpose.
 A cycle takes `CYCLE_S`, or more with a higher `active-expire-effort`. It also deletes the elements
 of long ranges that commands have removed. There are `hz` cycles per second, as part of the
 server's periodic work. While more is due, the next cycle follows after `BUSY_S` at the latest.
+Back-pressure adds to that pause.
 
 Writers could outpace that for good. So when work has been due for a second, expiry is *behind* and
-takes half of the time or more: the pause is `CYCLE_S`, and a cycle that a long tick has delayed is
-longer by that delay. It also takes at least as many due keys as the writers have added.
+takes half of the time or more. The pause is then `CYCLE_S`, and a cycle takes at least as many due
+keys as the writers have added. If a long tick has delayed it, removed ranges get that much time.
 """
 
 from __future__ import annotations
@@ -50,10 +51,7 @@ BUSY_S: Final = 0.010
 _BEHIND_AFTER_S: Final = 1.0
 #: Limit of the extra time of a cycle while expiry is behind.
 _EXTRA_S_MAX: Final = 0.25
-#: Up to this many collections with a removed range share one slice per cycle.
-_SHORTENED_MAX: Final = 4
-#: The time for a slice of such a range, without its share of the commit. Slices are counted, not
-#: timed, because that also limits the size of the batch.
+#: The time for a slice of a removed range, without its share of the commit.
 _SLICE_S: Final = 0.00025
 _KEYS_PER_STEP: Final = 50
 _FORGOTTEN_PER_STEP: Final = 2000
@@ -97,8 +95,8 @@ class Expiry:
         self._has_more = True
         #: Since when each cycle has left work that was due.
         self._due_since_s = math.inf
-        #: The size of the expiry index after the last cycle.
-        self._index_size = 0
+        #: The size of each index after the last cycle.
+        self._last_sizes = dict(self._pruned_sizes)
         self._next_at_s = 0.0
         self._wakeup = Wakeup()
         #: The hash whose expired fields are being removed, as (keyspace id, key).
@@ -110,9 +108,9 @@ class Expiry:
         """Runs further cycles while more keys are due, until cancelled."""
         while True:
             while self._has_more:
-                now_s, pause_s = self._monotonic(), min(BUSY_S, 1 / self._settings.hz)
-                if self._is_behind(now_s):
-                    pause_s = min(pause_s, CYCLE_S + self._engine.delay_s())
+                now_s = self._monotonic()
+                pause_s = CYCLE_S if self._is_behind(now_s) else min(BUSY_S, 1 / self._settings.hz)
+                pause_s += self._engine.delay_s()
                 await trio.sleep(pause_s)
                 self._has_more = self._try_cycle(late_s=self._monotonic() - now_s - pause_s)
             await self._wakeup.wait()
@@ -142,29 +140,30 @@ class Expiry:
             return False
         started = self._monotonic()
         has_more = self._cycle(started, late_s)
-        self._index_size = len(self._keyspace.expiry_index)
+        self._last_sizes = {index: len(index) for index in self._last_sizes}
         self.spent_s += self._monotonic() - started
         return has_more
 
     def _cycle(self, started: float, late_s: float = 0.0) -> bool:
         """Runs a cycle; returns whether more keys are due."""
         share = min(1 + (self._settings.active_expire_effort - 1) / 6, 2.5)
-        is_behind = self._is_behind(started)
-        length_s = CYCLE_S * share + (min(max(late_s, 0.0), _EXTRA_S_MAX) if is_behind else 0.0)
-        deadline, slices = started + length_s, round(length_s / _SLICE_S) if is_behind else 1
+        deadline, extra_s, slices = started + CYCLE_S * share, 0.0, 1
+        if self._is_behind(started):
+            extra_s = _EXTRA_S_MAX
+            slices = round((CYCLE_S + min(max(late_s, 0.0), extra_s)) / _SLICE_S)
         keyspace = self._keyspace
         self._reactor.begin_tick()
         if keyspace.state.keeps_expired:
-            has_more = self._forget_due() | self._clean_up(slices)
+            has_more = self._forget_due() | keyspace.large.clean_up(slices)
             self._due_since_s = min(self._due_since_s, started) if has_more else math.inf
             if keyspace.has_changes:
                 self._reactor.end_tick()
             return self._prune(deadline) or has_more
         has_fields = self._hash or keyspace.state.field_index.has_due(keyspace.state.now_ms)
         keys_deadline = (started + deadline) / 2 if has_fields else deadline
-        is_due = self._expire_keys(keys_deadline, _EXTRA_S_MAX if is_behind else 0.0)
+        is_due = self._expire_keys(keys_deadline, extra_s)
         has_more = is_due or self._sweep_step()
-        is_due |= self._expire_fields(deadline) | self._clean_up(slices)
+        is_due |= self._expire_fields(deadline, extra_s) | keyspace.large.clean_up(slices)
         self._due_since_s = min(self._due_since_s, started) if is_due else math.inf
         has_more |= is_due
         if keyspace.has_changes:
@@ -178,28 +177,20 @@ class Expiry:
         return has_more
 
     def _expire_keys(self, deadline: float, extra_s: float) -> bool:
-        """Deletes keys that are due; returns whether there may be more.
-
-        Args:
-            extra_s: more time, to be used while the index is larger than after the last cycle.
-        """
+        """Deletes keys that are due; returns whether there may be more."""
         state = self._keyspace.state
         while due := state.expiry_index.take_due(state.now_ms, _KEYS_PER_STEP):
             self._look_at(due)
-            until_s = deadline + (extra_s if len(state.expiry_index) > self._index_size else 0.0)
-            if state.long_bytes > TICK_BATCH_BYTES_MAX or self._monotonic() > until_s:
+            if self._must_end(state.expiry_index, deadline, extra_s):
                 return True
         return False
 
-    def _clean_up(self, slices: int) -> bool:
-        """Does at most this many slices on large collections; returns whether there are more."""
-        large = self._keyspace.large
-        has_more = large.clean_up()
-        for _ in range(slices - 1):
-            if len(large.shortened) <= _SHORTENED_MAX:
-                break
-            has_more = large.clean_up()
-        return has_more
+    def _must_end(self, index: ExpiryIndex, deadline: float, extra_s: float) -> bool:
+        """The extra time applies only while the index is larger than after the last cycle."""
+        if len(index) > self._last_sizes[index]:
+            deadline += extra_s
+        is_full = self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX
+        return is_full or self._monotonic() > deadline
 
     def _prune(self, deadline: float) -> bool:
         """Removes outdated items of the indexes; returns whether there are more.
@@ -280,7 +271,7 @@ class Expiry:
                 return database
         return None
 
-    def _expire_fields(self, deadline: float) -> bool:
+    def _expire_fields(self, deadline: float, extra_s: float) -> bool:
         """Removes expired fields, at least one slice of them; returns whether more are due."""
         state = self._keyspace.state
         while state.may_log:
@@ -293,7 +284,7 @@ class Expiry:
                 if state.now_ms < self._hash_taken_ms:  # the clock went back; fields may remain
                     state.field_index.add(self._hash_taken_ms, *self._hash)
                 self._hash = None
-            if self._monotonic() > deadline or state.long_bytes > TICK_BATCH_BYTES_MAX:
+            if self._must_end(state.field_index, deadline, extra_s):
                 return True
         return False
 

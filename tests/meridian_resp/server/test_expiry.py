@@ -239,7 +239,7 @@ async def test_cycles_follow_faster_while_expiry_is_behind(
 ) -> None:
     cycles: list[float] = []
 
-    def make_no_progress() -> bool:
+    def make_no_progress(slices: int) -> bool:
         cycles.append(trio.current_time())
         return True
 
@@ -274,6 +274,38 @@ async def test_removed_ranges_are_deleted_as_fast_as_long_ticks_add_them(
             await wait_all_tasks_blocked()
         assert len(server.node.keyspace.large.shortened) <= 5
         assert await client.ask("LLEN list:0") == b":10\r\n"
+
+
+@pytest.mark.parametrize("key_bytes", [10, 500])
+def test_a_late_cycle_writes_a_limited_batch_whatever_the_length_of_the_keys(
+    key_bytes: int,
+) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    for number in range(12):
+        key = str(number).ljust(key_bytes, "k")
+        server.ask(client, f"RPUSH {key}" + " a" * 3000)
+        server.ask(client, f"LTRIM {key} 0 9")
+    server.node.expiry._try_cycle()
+    server.pass_s(2)
+    before = server.engine.appended_offset
+    server.node.expiry._try_cycle(late_s=0.05)
+    assert 500_000 < server.engine.appended_offset - before < 4_000_000
+
+
+async def test_back_pressure_adds_to_the_pause(
+    autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving() as server:
+        client = LiveClient(server.io.connect())
+        await client.ask("RPUSH list" + " a" * 10_000)
+        await client.ask("LTRIM list 0 9")
+        monkeypatch.setattr(server.engine, "delay_s", lambda: 0.05)
+        await trio.sleep(1)
+        assert server.node.keyspace.large.shortened
+        monkeypatch.undo()
+        await trio.sleep(1)
+        assert not server.node.keyspace.large.shortened
 
 
 async def test_cycles_follow_hz(autojump_clock: object) -> None:
