@@ -48,8 +48,9 @@ class BusyServing:
             earlier = [client] if client.is_dirty else []
         was_dirty, client.is_dirty = client.is_dirty, True
         self._turns.started_s = self._io.monotonic()
-        self._turns.pressure_s = 0.0  # no client can write now, and any may send SCRIPT KILL
-        self._turns.release_parked(self._turns.started_s)
+        # No client can write during the script. A parked one may want to send SCRIPT KILL.
+        pressure_s = self._turns.pressure_s
+        self._turns.release_all()
         try:
             self._take_received(client, self._reactor.receive_from_clients())
             for session in output.dirty:
@@ -60,6 +61,7 @@ class BusyServing:
         finally:
             client.is_dirty = was_dirty
             output.dirty = earlier
+            self._turns.pressure_s = pressure_s
         for poll in self.pollers:
             poll()
 

@@ -234,7 +234,7 @@ class Reactor:
         others = cluster.begin_tick(events)
         self._context.follow_clock(self._io.wall_ms())
         cluster.run_forwarded()
-        if self._turns.run_queue or self._turns.parked:  # clients are read during a long script
+        if self._turns.run_queue:  # clients are read during a long script
             self._context.follow_clock(self._io.wall_ms())
         return others
 
@@ -498,8 +498,7 @@ class Reactor:
             self._cluster.forwarding.stop()
         self.begin_tick()
         replicas = self._close_unless_lagging(self._sessions.all())
-        self._turns.pressure_s = 0.0  # a parked replica could not acknowledge
-        self._turns.release_parked(self._turns.started_s)
+        self._turns.release_all()  # a parked replica could not acknowledge
         self.end_tick()
         if self._output.has_unsynced:
             await self._engine.sync()

@@ -295,6 +295,11 @@ class Turns:
         """Returns the time until the next parked session may continue."""
         return max(self._release_at_s - now_s, 0.0)
 
+    def release_all(self) -> None:
+        """Resumes all parked sessions, and parks no more until `pressure_s` is set again."""
+        self.pressure_s = 0.0
+        self.release_parked(self.started_s)
+
     def release_parked(self, now_s: float) -> None:
         """Resumes one parked session after its pause, or all when back-pressure has ended."""
         if self.pressure_s and now_s < self._release_at_s:

@@ -74,22 +74,19 @@ async def test_a_forwarded_request_that_is_read_late_in_a_tick(
     assert await servers.ask(1, RIVAL) is None
 
 
-@pytest.mark.parametrize("is_parked", [False, True])
 async def test_a_request_that_is_read_during_a_forwarded_script(
     servers: JoinedServers,
     autojump_clock: MockClock,
     monkeypatch: pytest.MonkeyPatch,
-    is_parked: bool,
 ) -> None:
     """The end of a pipeline is left for the next turn if its BUSY replies are large."""
-    client, node, interrupt = servers.connect(1), servers[1].node, Scripts.interrupt
+    client, interrupt = servers.connect(1), Scripts.interrupt
     await client.ask("CONFIG SET turn-commands-max 2")
 
     def serve_late(scripts: Scripts) -> None:
         monkeypatch.setattr(Scripts, "interrupt", lambda _: None)
         autojump_clock.jump(STALL_S)
         client.send(f"PING {'x' * 5000}", "PING", LOCK)
-        node.turns.pressure_s = 0.001 * is_parked
         assert scripts.running is not None
         scripts.running.serve_at_s = 0
         interrupt(scripts)

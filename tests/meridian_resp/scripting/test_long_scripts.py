@@ -119,6 +119,14 @@ def test_a_client_that_back_pressure_has_paused_can_kill_a_script(
     assert reply.startswith(KILLED) and others == b"+OK\r\n"
 
 
+def test_back_pressure_applies_again_after_a_long_script(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = BusyServer()
+    monkeypatch.setattr(server.engine, "delay_s", lambda: 0.05)
+    script = "for i = 1, 1e5 do end return redis.call('set', 'a', ('x'):rep(1e5))"
+    assert server.evaluate(script, "PING") == (b"+OK\r\n", BUSY)
+    assert server.session(server.author).is_parked
+
+
 @pytest.mark.parametrize("work", ["cjson.encode(s)", "s:upper()", "local _ = s .. 'y'"])
 def test_a_script_is_killed_within_a_thousand_slow_operations(work: str) -> None:
     """Each operation takes few Lua instructions, however long its string is."""
