@@ -40,9 +40,9 @@ _FREED_ELEMENTS: Final = 1000
 _DISCARDED_MAX: Final = 16
 #: Up to this many collections with a removed range share one slice per call of `clean_up`.
 _SHORTENED_MAX: Final = 4
-#: Each tombstone repeats the key, so a slice counts once more for each such part of its key.
+#: Each tombstone repeats the key, so the cost of a slice grows by one per this many key bytes.
 _KEY_BYTES_PER_SLICE: Final = 64
-#: In a cluster, a slice counts this often, because a large entry delays its whole partition.
+#: The cost is multiplied by this in a cluster, because a large entry delays its partition.
 _REPLICATED_COST: Final = 16
 #: The approximate size of an element in a table, besides its content and the prefix of its key.
 _RECORD_BYTES: Final = 24

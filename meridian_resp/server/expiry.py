@@ -17,9 +17,10 @@ of long ranges that commands have removed. There are `hz` cycles per second, as 
 server's periodic work. While more is due, the next cycle follows after `BUSY_S` at the latest.
 Back-pressure adds to that pause.
 
-Writers could outpace that for good. So when work has been due for a second, expiry is *behind* and
-takes half of the time or more. The pause is then `CYCLE_S`, and a cycle takes at least as many due
-keys as the writers have added. If a long tick has delayed it, removed ranges get that much time.
+Writers can add work faster than that. When work has been due for a second, expiry is *behind*, and
+the pause is `CYCLE_S`. A cycle then takes as many items from each index as writers have added, for
+up to `_EXTRA_S_MAX`. If a long tick has delayed the cycle, removed ranges get extra slices for the
+length of that delay.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ BUSY_S: Final = 0.010
 _BEHIND_AFTER_S: Final = 1.0
 #: Limit of the extra time of a cycle while expiry is behind.
 _EXTRA_S_MAX: Final = 0.25
-#: The time for a slice of a removed range, without its share of the commit.
+#: The time for a slice of a removed range. Its share of the commit takes about as long again.
 _SLICE_S: Final = 0.00025
 _KEYS_PER_STEP: Final = 50
 _FORGOTTEN_PER_STEP: Final = 2000
@@ -179,16 +180,15 @@ class Expiry:
     def _expire_keys(self, deadline: float, extra_s: float) -> bool:
         """Deletes keys that are due; returns whether there may be more."""
         state = self._keyspace.state
+        owed = len(state.expiry_index) - self._last_sizes[state.expiry_index]
         while due := state.expiry_index.take_due(state.now_ms, _KEYS_PER_STEP):
             self._look_at(due)
-            if self._must_end(state.expiry_index, deadline, extra_s):
+            owed -= len(due)
+            if self._must_end(deadline + extra_s if owed > 0 else deadline):
                 return True
         return False
 
-    def _must_end(self, index: ExpiryIndex, deadline: float, extra_s: float) -> bool:
-        """The extra time applies only while the index is larger than after the last cycle."""
-        if len(index) > self._last_sizes[index]:
-            deadline += extra_s
+    def _must_end(self, deadline: float) -> bool:
         is_full = self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX
         return is_full or self._monotonic() > deadline
 
@@ -274,6 +274,7 @@ class Expiry:
     def _expire_fields(self, deadline: float, extra_s: float) -> bool:
         """Removes expired fields, at least one slice of them; returns whether more are due."""
         state = self._keyspace.state
+        owed = len(state.field_index) - self._last_sizes[state.field_index]
         while state.may_log:
             if self._hash is None:
                 due = state.field_index.take_due(state.now_ms, 1)
@@ -284,7 +285,8 @@ class Expiry:
                 if state.now_ms < self._hash_taken_ms:  # the clock went back; fields may remain
                     state.field_index.add(self._hash_taken_ms, *self._hash)
                 self._hash = None
-            if self._must_end(state.field_index, deadline, extra_s):
+            owed -= 1  # for each slice, or one large hash could take all the extra time
+            if self._must_end(deadline + extra_s if owed > 0 else deadline):
                 return True
         return False
 

@@ -200,3 +200,18 @@ async def test_no_stream_is_created_while_a_node_could_not_read_it(
         request("RESTORE", A, "0", payload_of(STREAM)),
     ):
         assert "when all nodes of the cluster are upgraded" in await servers.ask(4, command)
+
+
+async def test_a_late_cycle_deletes_few_trimmed_entries_in_one_log_entry(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_small_limits(monkeypatch)
+    client, node = servers.connect(1), servers[1].node
+    node.expiry.is_active = False
+    for key in [f"{{{A}}}{number}" for number in range(8)]:
+        await client.ask(*[f"XADD {key} {n} f v" for n in range(1, 101)])
+        assert await servers.ask(1, f"XTRIM {key} MAXLEN 1") == 99
+    node.reactor.begin_tick()
+    node.keyspace.large.clean_up(slices=200)
+    node.reactor.end_tick()
+    assert len(node.keyspace.large.shortened) >= 7

@@ -262,6 +262,32 @@ def test_expiry_keeps_up_with_long_ticks_that_add_keys() -> None:
     assert keys_left(server) < 5000
 
 
+def test_fields_expire_as_fast_as_long_ticks_add_them() -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    for turn in range(40):
+        server.ask(client, *[f"HSETEX key:{turn}:{n} PX 100 FIELDS 1 f v" for n in range(100)])
+        server.pass_s(0.2)
+        server.io.reading_s = CYCLE_S
+        server.node.expiry._try_cycle()
+        server.io.reading_s = 0
+    assert keys_left(server) < 1000
+
+
+def test_one_large_hash_does_not_make_a_cycle_long() -> None:
+    server = SimulatedServer().open()
+    client, counters = server.connect(), server.node.keyspace.counters
+    fields = "".join([f" f{number} v" for number in range(10_000)])
+    server.ask(client, "HSET large stays v", f"HSETEX large PX 100 FIELDS 10000{fields}")
+    for turn in range(5):
+        server.pass_s(1)
+        server.ask(client, f"HSETEX small:{turn} EX 1000 FIELDS 1 f v")
+        server.io.reading_s = CYCLE_S
+        server.node.expiry._try_cycle()
+        server.io.reading_s = 0
+    assert 0 < counters.expired_fields < 3000
+
+
 async def test_removed_ranges_are_deleted_as_fast_as_long_ticks_add_them(
     mock_clock: MockClock,
 ) -> None:
