@@ -15,7 +15,8 @@ slices, so at most one large hash is being loaded for this purpose.
 A cycle takes `CYCLE_S`, or more with a higher `active-expire-effort`. It also deletes the elements
 of long ranges that commands have removed. There are `hz` cycles per second, as part of the
 server's periodic work. While more is due, the next cycle follows after `BUSY_S` at the latest.
-Back-pressure adds to that pause.
+Back-pressure adds to that pause. In a cluster, a cycle that has written to a full partition must be
+committed before the next one begins.
 
 Writers can add work faster than that. When work has been due for a second, expiry is *behind*, and
 the pause is `CYCLE_S`. A cycle then takes as many items from each index as writers have added, for
@@ -44,6 +45,7 @@ from meridian_resp.server.conditions import Conditions
 from meridian_resp.server.reactor import Reactor
 from storage import StorageError
 from storage.engine import Engine
+from storage.group_log import GroupLog
 from storage.keys import SHORT_KEY_BYTES_MAX
 from storage.wakeup import Wakeup
 
@@ -98,6 +100,8 @@ class Expiry:
         self._due_since_s = math.inf
         #: The size of each index after the last cycle.
         self._last_sizes = dict(self._pruned_sizes)
+        #: The full logs that the last cycle has written to, with the index of its entry.
+        self._uncommitted: list[tuple[GroupLog, int]] = []
         self._next_at_s = 0.0
         self._wakeup = Wakeup()
         #: The hash whose expired fields are being removed, as (keyspace id, key).
@@ -139,8 +143,17 @@ class Expiry:
         ):
             self._due_since_s = math.inf
             return False
+        if any(log.full_index and log.applied < index for log, index in self._uncommitted):
+            return True
         started = self._monotonic()
+        logs = [one.log for one in self._keyspace.state.all_databases if one.log is not None]
+        indexes = [log.last for log in logs]
         has_more = self._cycle(started, late_s)
+        self._uncommitted = [
+            (log, log.last)
+            for log, before in zip(logs, indexes, strict=True)
+            if log.full_index and log.last > before
+        ]
         self._last_sizes = {index: len(index) for index in self._last_sizes}
         self.spent_s += self._monotonic() - started
         return has_more

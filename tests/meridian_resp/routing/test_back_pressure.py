@@ -105,3 +105,39 @@ async def test_the_slots_of_a_client_take_turns(autojump_clock: Clock) -> None:
         began = trio.current_time()
         assert [await client.read() for _ in range(61)] == ["OK"] * 60 + [1]
         assert trio.current_time() - began < 2  # all of the stream takes 3.6 s
+
+
+@pytest.mark.parametrize("work", ["keys", "ranges"])
+async def test_background_deletions_do_not_overfill_the_log(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, work: str
+) -> None:
+    async with large_segments() as (servers, nursery):
+        # The clock of the test stands still during a cycle.
+        monkeypatch.setattr(servers[1].node.expiry, "_must_end", lambda deadline: True)
+        client, long_key = servers.connect(1), TAG.ljust(500, "k")
+        if work == "keys":
+            at_ms = servers[1].io.wall_ms() + 10_000
+            await client.pipeline(*[f"SET {long_key}{n} 1 PXAT {at_ms}" for n in range(8000)])
+            await trio.sleep((at_ms - servers[1].io.wall_ms()) / 1000)
+        else:
+            await client.pipeline(*[f"RPUSH {long_key}" + " a" * 1000] * 8)
+            await client.ask(f"LTRIM {long_key} 0 9")
+        slow_down(servers, nursery, 1_000_000)
+        log, peak_bytes = servers[1].serving.replicas.served[1].group.log, 0
+        for _ in range(70):
+            await trio.sleep(0.1)
+            peak_bytes = max(peak_bytes, log.waiting_bytes)
+        assert 1 << 20 < peak_bytes < 2 << 20
+        assert await client.ask("DBSIZE") == (work == "ranges")
+        assert not servers[1].node.keyspace.large.shortened
+
+
+async def test_keys_expire_while_writers_keep_the_log_full(autojump_clock: Clock) -> None:
+    async with large_segments() as (servers, nursery):
+        slow_down(servers, nursery, 5_000_000)
+        client = servers.connect(1)
+        await client.pipeline(*[f"SET {TAG}{n} 1 PX {500 + 5 * n}" for n in range(200)])
+        client.send(*[f"SET {TAG} {VALUE}"] * 150)
+        await trio.sleep(2.5)
+        assert servers[1].serving.replicas.served[1].is_full
+        assert await servers.ask(1, "DBSIZE") == 1
