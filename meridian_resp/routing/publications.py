@@ -115,9 +115,12 @@ class Publishing:
 
     def _send(self, part: list[tuple[bool, bytes, bytes]]) -> None:
         if part and self._replicas.map is not None:
-            for node, member in self._replicas.map.members.items():
-                if node != self._port.own_id:
-                    self._port.send(member.endpoint, Publications(part))
+            # A member that is down keeps its endpoint, which another node may have by now.
+            members, port = self._replicas.map.members, self._port
+            others = {one.endpoint: None for node, one in members.items() if node != port.own_id}
+            others.pop(port.endpoint, None)
+            for endpoint in others:
+                port.send(endpoint, Publications(part))
 
 
 class Receiving:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
 from cluster.transport.messages import Publications
@@ -147,6 +148,20 @@ async def test_a_blocked_client_is_disconnected_when_the_leader_dies(
     assert await worker.take() == []
     assert worker.socket.is_closed
     assert await servers.ask(4, f"GET {B}") is None
+
+
+async def test_a_node_at_the_address_of_a_lost_member_gets_each_message_once(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    assert servers.map is not None
+    lost = replace(servers.map.members[node_id(4)], node=node_id(5))
+    members = {**servers.map.members, node_id(5): lost}
+    servers.set_map(replace(servers.map, epoch=servers.map.epoch + 1, members=members))
+    subscriber = servers.connect(4)
+    await subscriber.ask("SUBSCRIBE news")
+    for number in (1, 4):
+        await servers.ask(number, f"PUBLISH news {number}")
+    assert [text for _, _, text in await subscriber.take()] == ["1", "4"]
 
 
 async def test_publish_fails_while_too_many_messages_wait(autojump_clock: Clock) -> None:
