@@ -4,8 +4,8 @@ The timer is a lower bound of all deadlines. Traffic only moves deadlines later,
 update the timer. Each check visits all links and sets the next bound. Checks are at least
 `check_interval_s` apart.
 
-A very late check means that this process was paused and has unread input. The silence timeouts
-then start again.
+A very late check means that this process was paused and has unread input. The timeouts then
+start again.
 """
 
 from __future__ import annotations
@@ -59,7 +59,8 @@ class LinkTimers:
         if state is LinkState.UP:
             return self._judge_up(link, now)
         if now >= link.expires_at:
-            if self._stood_still and state is LinkState.GREETING:
+            is_connecting = state is LinkState.CONNECTING and not link.reason
+            if self._stood_still and (is_connecting or state is LinkState.GREETING):
                 link.expires_at = now + self._options.handshake_timeout_s
             else:
                 return Duty.GIVE_UP

@@ -91,4 +91,7 @@ def test_a_late_check_ends_no_link() -> None:
     timers = looked(60.0, due=5.0)
     assert timers.judge(link(LinkState.UP), 60.0) is Duty.KEEP_ALIVE
     assert timers.judge(link(LinkState.GREETING), 60.0) is Duty.NONE
-    assert timers.judge(link(LinkState.CONNECTING), 60.0) is Duty.GIVE_UP
+    assert timers.judge(link(LinkState.CONNECTING), 60.0) is Duty.NONE
+    failed = link(LinkState.CONNECTING)
+    failed.reason = "its host has no address"
+    assert timers.judge(failed, 60.0) is Duty.GIVE_UP

@@ -239,7 +239,7 @@ def test_the_first_published_message_survives_a_long_tick_of_its_sender(has_fail
 
 
 @pytest.mark.parametrize("is_timer_first", [False, True])
-@pytest.mark.parametrize("ticks", range(1, 7))
+@pytest.mark.parametrize("ticks", range(7))
 def test_a_long_tick_at_any_step_of_the_handshake_loses_no_published_message(
     ticks: int, is_timer_first: bool
 ) -> None:
