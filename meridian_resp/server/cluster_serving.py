@@ -152,7 +152,7 @@ class ClusterServing:
         self.execution = execution
         self.late_replies = late_replies
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
-        self._publishing = Publishing(parts.port, self.replicas, pubsub)
+        self._publishing = Publishing(parts.port, self.replicas, pubsub, monotonic)
         self._receiving = Receiving(pubsub, monotonic)
         self._output = output
         self._pubsub = pubsub
@@ -189,6 +189,10 @@ class ClusterServing:
         self.replicas.default_level = self._settings.consistency_default.value
 
     # --- a tick ---
+
+    def is_link(self, number: int) -> bool:
+        """Returns whether `begin_tick` handles the events of this descriptor."""
+        return self._peers.handles(number)
 
     def begin_tick(self, events: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Reads the links; returns the events of other sockets."""
@@ -264,7 +268,7 @@ class ClusterServing:
             self._is_fsync_always = is_always
             replicas.core.set_fsync_always(is_always)
         messages = replicas.commit(writes, now)
-        if self._publishing.batches or self._pubsub.is_congested:
+        if self._pubsub.queued_bytes or self._pubsub.is_congested:
             self._publishing.send_released()
             if self._publishing.update_congestion(now):
                 self.forwarding.report_room()
@@ -280,7 +284,8 @@ class ClusterServing:
             self.forwarding.report_room()
             execution.retry_held()
         own = self.connections.own
-        if own.requests or own.replies or execution.has_work or self._receiving.messages:
+        has_messages = self._receiving.messages or self._publishing.undelivered
+        if own.requests or own.replies or execution.has_work or has_messages:
             self._output.request_tick()
         deadline = replicas.core.deadline
         self._due_at = max(deadline, now)

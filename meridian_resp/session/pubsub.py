@@ -28,7 +28,7 @@ _OVERHEAD_BYTES: Final = 64
 #: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
 #: so the check at the end of the tick is not enough.
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
-#: Publishers on a cluster node wait if the messages of a tick, or on a link, exceed this size.
+#: Publishers on a cluster node wait if the messages that it queues, or those on a link, exceed this size.
 CONGESTED_BYTES: Final = 4 << 20
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
@@ -51,6 +51,11 @@ class Publication(NamedTuple):
     text: bytes
     awaits_commit: bool
     is_local: bool = False
+
+    @property
+    def size(self) -> int:
+        """What it counts in a queue, in bytes."""
+        return len(self.channel) + len(self.text) + _OVERHEAD_BYTES
 
 
 class Topics:
@@ -188,7 +193,7 @@ class PubSub:
         if self.queued_bytes > self._queued_bytes_max:
             return False
         self.outgoing.append(message)
-        size = len(message.channel) + len(message.text) + _OVERHEAD_BYTES
+        size = message.size
         self.outgoing_bytes += size
         self.queued_bytes += size
         if self.outgoing_bytes > CONGESTED_BYTES:

@@ -277,10 +277,34 @@ async def test_messages_that_wait_for_a_commit_count_too(autojump_clock: Clock) 
         servers.isolate(1)
         author.send(request("EVAL", script, 1, A))
         await author.take()
-        assert "peer-queue-max" in await servers.ask(1, "PUBLISH news text")
+        call = request("EVAL", "return redis.call('publish', 'news', 'text')", 0)
+        assert "peer-queue-max" in await servers.ask(1, call)
+        publisher = servers.connect(1)
+        publisher.send("PUBLISH news text")
+        assert await publisher.take() == []
         servers.heal()
         assert await author.replies(1) == [None]
-        assert await servers.ask(1, "PUBLISH news text") == 0
+        assert await publisher.replies(1) == [0]
+
+
+async def test_messages_behind_a_commit_are_delivered_over_several_ticks(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(publications, "_DELIVERY_MAX_S", -1)
+    subscriber, author, context = servers.connect(1), servers.connect(1), servers[1].node.context
+    await subscriber.ask("SUBSCRIBE news")
+    messages, ticks = [f"PUBLISH news {number}" for number in range(100)], context.ticks
+    await servers.ask(1, *messages)
+    assert len(await subscriber.take()) == 100
+    assert context.ticks < ticks + 20, "others are delivered in the tick that publishes them"
+    servers.isolate(1)
+    author.send("MULTI", f"SET {A} 1", "PUBLISH other text", "EXEC")
+    await servers.ask(1, *messages)
+    assert await subscriber.take() == []
+    ticks = context.ticks
+    servers.heal()
+    assert [int(text) for _, _, text in await subscriber.take()] == list(range(100))
+    assert context.ticks >= ticks + 100
 
 
 async def test_notifications_are_dropped_while_too_many_wait(autojump_clock: Clock) -> None:
