@@ -49,6 +49,20 @@ async def test_a_node_outside_its_cluster_refuses_to_publish_and_subscribe(
     assert await servers.ask(4, "PUBLISH news text") == 0
 
 
+@pytest.mark.parametrize("command", SUBSCRIBING)
+async def test_a_restarted_node_confirms_a_subscription_when_it_has_its_map(
+    command: str, servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers.kill(4)
+    await servers.start(4, is_confirmed=False)
+    subscriber = servers.connect(4)
+    subscriber.send(command)
+    await trio.sleep(1)
+    assert await subscriber.take() == []
+    servers[4].cluster.set_map(servers.map)
+    assert (await subscriber.read())[2] == 1
+
+
 @pytest.mark.parametrize("is_starting", [False, True])
 async def test_a_removed_node_disconnects_its_subscribers(
     is_starting: bool, servers: JoinedServers, autojump_clock: Clock
