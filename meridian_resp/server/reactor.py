@@ -63,6 +63,8 @@ _YIELD_AFTER_S: Final = 0.002
 _NEW_ELEMENTS_MAX: Final = 10_000
 #: Back-pressure above this value pauses all clients, not only heavy writers.
 _PAUSE_ALL_S: Final = 0.02
+#: Above the number of sockets that are not clients; see `TransportOptions.links_max`.
+_LINKS_MAX: Final = 10_000
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -170,8 +172,16 @@ class Reactor:
         return bool(self.received or self._long_commands.has_work or self._turns.has_work)
 
     def take_ready(self) -> list[tuple[int, int]]:
-        """Returns the ready sockets; none while input of the previous tick is left over."""
-        return [] if self.received else self._io.poll(self._events_max)
+        """Returns ready sockets; no clients while input of the previous tick is left over."""
+        events = [] if self.received else self._io.poll(self._events_max)
+        if self._turns.pressure_s > _PAUSE_ALL_S and self._cluster is not None:
+            # With a pause after each tick, a link could wait for its turn until leaders change.
+            # Polling all sockets keeps the order in which epoll reports the clients.
+            is_link = self._cluster.is_link
+            ready = self._io.poll(len(self._sessions.by_number) + _LINKS_MAX)
+            events = [one for one in events if not is_link(one[0])]
+            events += [one for one in ready if is_link(one[0])]
+        return events
 
     def begin_tick(self) -> None:
         """Sets the time at the start of the tick, and whether it may write."""

@@ -141,3 +141,29 @@ async def test_keys_expire_while_writers_keep_the_log_full(autojump_clock: Clock
         await trio.sleep(2.5)
         assert servers[1].serving.replicas.served[1].is_full
         assert await servers.ask(1, "DBSIZE") == 1
+
+
+async def test_links_are_read_in_each_tick_while_storage_pauses_all_clients(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with joined() as servers:
+        server, link = servers[1], servers.connect(1)
+        clients = [servers.connect(1) for _ in range(100)]
+        await clients[-1].ask("PING")
+        connection, read_at = link.socket.connection, list[float]()
+
+        def on_ready(number: int, events: int) -> None:
+            connection.recv(100)
+            read_at.append(trio.current_time())
+
+        monkeypatch.setattr(server.cluster, "handles", lambda number: number == connection.number)
+        monkeypatch.setattr(server.cluster, "on_ready", on_ready, raising=False)
+        monkeypatch.setattr(server.engine, "delay_s", lambda: 0.05)
+        monkeypatch.setattr(server.settings, "tick_time_max_us", 0)  # one client per tick
+        for client in clients:
+            client.send("PING")
+        await trio.sleep(0.2)
+        link.send("heartbeat")
+        await trio.sleep(0.06)
+        assert len(read_at) == 1
+        assert [await client.read() for client in clients] == ["PONG"] * 100
