@@ -190,7 +190,7 @@ class LongCommands:
         An early end is recorded in the session, so that it cancels nothing later.
         """
         has_next = session.backlog_at < len(session.backlog)
-        if not (session.is_waiting and session.loads and has_next):
+        if not ((session.is_waiting or session.is_parked) and session.loads and has_next):
             return False
         # A slow tick may have kept the server from seeing the end sooner.
         is_first_look = self._context.ticks <= session.loading_since_tick + 1

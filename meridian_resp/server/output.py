@@ -288,7 +288,8 @@ class Output:
         is_held = session.backlog or session.is_closing or session.is_parked or session.must_finish
         is_held = is_held or (session.is_blocked and bool(session.unparsed))
         wants_read = not is_held and self.may_run(session)
-        if not (wants_read or session.is_closing) and (session.is_blocked or session.is_waiting):
+        is_waiting = session.is_waiting or (session.is_parked and session.loads)
+        if not (wants_read or session.is_closing) and (session.is_blocked or is_waiting):
             session.is_writing, session.is_reading = wants_write, False
             self.watch_for_close(session, is_wanted=True)
             return

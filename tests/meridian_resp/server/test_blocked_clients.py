@@ -250,3 +250,21 @@ def test_a_delayed_pop_is_served_if_the_input_ends_with_it(cause: str) -> None:
     server.pass_s(1)
     server.step()
     assert client.take() == b"*3\r\n$1\r\nk\r\n$2\r\nm0\r\n$1\r\n0\r\n+PONG\r\n"
+
+
+def test_nothing_is_popped_for_a_client_that_left_while_parked_after_a_load(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    server = SimulatedServer().open()
+    writer, leaving = server.connect(), server.connect()
+    server.ask(writer, "RPUSH k" + " a" * 5000)
+    server.ask(writer, "LTRIM k 0 4")
+    monkeypatch.setattr(server.engine, "delay_s", lambda: 10.0)
+    server.ask(writer, "SET long " + "v" * 5000)  # starts the pause
+    assert server.ask(leaving, "BLPOP k 0") == b""
+    server.pass_s(1)
+    leaving.end()
+    server.step()
+    monkeypatch.undo()
+    assert server.ask(server.connect(), "PING") == b"+PONG\r\n"
+    assert server.ask(writer, "LLEN k") == b":5\r\n"
