@@ -35,7 +35,8 @@ def has_writes(context: Context, session: Session) -> bool:
 def needs_map(spec: CommandSpec) -> bool:
     """Returns whether a cluster node can run a command only if it knows the other nodes."""
     uses_data = bool(spec.keys or spec.flags & (WRITING | Flag.READONLY))
-    return uses_data or spec.name in ("publish", "subscribe", "psubscribe") or spec.container == "function"
+    has_messages = spec.name in ("publish", "subscribe", "psubscribe")
+    return uses_data or has_messages or spec.container == "function"
 
 
 def needs_memory(session: Session, spec: CommandSpec) -> bool:

@@ -15,8 +15,8 @@ slices, so at most one large hash is being loaded for this purpose.
 A cycle takes `CYCLE_S`, or more with a higher `active-expire-effort`. It also deletes the elements
 of long ranges that commands have removed. There are `hz` cycles per second, as part of the
 server's periodic work. While more is due, the next cycle follows after `BUSY_S` at the latest.
-Back-pressure adds to that pause. In a cluster, a cycle that has written to a full partition must be
-committed before the next one begins.
+Back-pressure adds to that pause. In a cluster, a cycle that has written to a full partition must
+be committed before the next one begins.
 
 Writers can add work faster than that. When work has been due for a second, expiry is *behind*, and
 the pause is `CYCLE_S`. A cycle then takes as many items from each index as writers have added, for

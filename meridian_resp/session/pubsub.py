@@ -28,7 +28,7 @@ _OVERHEAD_BYTES: Final = 64
 #: Bytes of messages between two checks of the output limits. One command can publish gigabytes,
 #: so the check at the end of the tick is not enough.
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
-#: Publishers on a cluster node wait if the messages that it queues, or those on a link, exceed this size.
+#: Publishers on a cluster node wait if its queued messages, or those on a link, exceed this size.
 CONGESTED_BYTES: Final = 4 << 20
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
