@@ -4,23 +4,23 @@ A notification, or a message of a transaction or script, may reveal changes. It 
 changes of its tick are committed, and is dropped if they may be lost. A script's message also
 waits for the changes of earlier ticks that the script may have read.
 
-If a node reads more slowly than this one publishes, PUBLISH waits. It also waits while megabytes
-are queued behind a commit. Scripts, notifications and transactions from other nodes cannot wait,
-so the slow node misses messages once its queue is full.
+If a node reads more slowly than this one publishes, PUBLISH waits. It also waits while too much is
+queued behind a commit. Scripts, notifications and transactions from other nodes cannot wait, so a
+slow node misses messages once its queue is full.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from cluster.transport.frames import FRAME_BYTES_MAX
 from cluster.transport.messages import Publications
 from meridian_resp.session.pubsub import CONGESTED_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from cluster.data_plane import PeerLink
     from cluster.replication.quorum_waits import Failed
@@ -29,70 +29,42 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.pubsub import Publication, PubSub
 
-T = TypeVar("T")
-
 #: Size of the published messages in one message between nodes.
 PUBLICATION_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 _OVERHEAD_BYTES: Final = 16
-#: Time per tick for delivering queued messages. Between these limits, it equals the time for which
-#: other work has delayed them.
+#: Time per tick for delivering the messages of other nodes. Between these limits, it equals the
+#: time for which other work has delayed them.
 _DELIVERY_MIN_S: Final = 0.005
 _DELIVERY_MAX_S: Final = 0.1
 #: Waiting publishers get a turn after this time if other messages keep a link congested.
 _RESUME_AFTER_S: Final = 1.0
 
 
-class _DeliveryTime:
-    """Limits how long each tick delivers the messages of one queue."""
-
-    def __init__(self, monotonic: Callable[[], float]) -> None:
-        self._monotonic = monotonic
-        self._interrupted_at = math.inf
-
-    def take(self, queue: deque[T]) -> Iterator[T]:
-        """Removes and yields messages until the time of this tick has passed, at least one."""
-        now = self._monotonic()
-        until = now + min(max(now - self._interrupted_at, _DELIVERY_MIN_S), _DELIVERY_MAX_S)
-        while queue:
-            yield queue.popleft()
-            if queue and (now := self._monotonic()) > until:
-                self._interrupted_at = now
-                return
-        self._interrupted_at = math.inf
-
-
 class _Batch:
     """The messages of a tick. Implements `Held`."""
 
-    def __init__(self, messages: list[Publication]) -> None:
+    def __init__(self, messages: list[Publication], size: int, work: int) -> None:
         self.messages = messages
-        self.is_released = self.has_failed = False
+        #: Their share of `PubSub.queued_bytes` and `PubSub.queued_work`.
+        self.size, self.work = size, work
+        self.is_released = False
 
     def release(self) -> None:
         self.is_released = True
 
     def fail(self, text: str, failed: Failed) -> None:
-        self.is_released = self.has_failed = True
+        self.messages = [one for one in self.messages if not one.awaits_commit]
+        self.is_released = True
 
 
 class Publishing:
-    """The messages that wait on this node.
+    """The messages that wait on this node."""
 
-    Attributes:
-        undelivered: released messages that have yet to reach the subscribers of this node.
-    """
-
-    def __init__(
-        self, port: ClusterPort, replicas: Replicas, pubsub: PubSub, monotonic: Callable[[], float]
-    ) -> None:
+    def __init__(self, port: ClusterPort, replicas: Replicas, pubsub: PubSub) -> None:
         self._port = port
         self._replicas = replicas
         self._pubsub = pubsub
-        self._batches: deque[_Batch] = deque()
-        self.undelivered: deque[Publication] = deque()
-        self._time = _DeliveryTime(monotonic)
-        #: The number of messages that this tick has queued.
-        self._added = 0
+        self.batches: deque[_Batch] = deque()
         #: `PubSub.is_congested` at the end of the previous tick.
         self._was_congested = False
         self._resume_at = math.inf
@@ -101,11 +73,12 @@ class Publishing:
         """Queues the messages of this tick. Must be called before its writes are appended."""
         if self._was_congested:
             self._resume_at = min(self._resume_at, now + _RESUME_AFTER_S)
-        batch, self._added = _Batch(self._pubsub.outgoing), len(self._pubsub.outgoing)
-        self._pubsub.outgoing, self._pubsub.outgoing_bytes = [], 0
-        self._batches.append(batch)
+        pubsub = self._pubsub
+        batch = _Batch(pubsub.outgoing, pubsub.outgoing_bytes, pubsub.outgoing_work)
+        pubsub.outgoing, pubsub.outgoing_bytes, pubsub.outgoing_work = [], 0, 0
+        self.batches.append(batch)
         groups = [one.group for one in writes]
-        if clients := self._pubsub.script_clients:
+        if clients := pubsub.script_clients:
             groups += self._replicas.uncommitted_groups(clients)
             clients.clear()
         if groups and any(one.awaits_commit for one in batch.messages):
@@ -114,44 +87,30 @@ class Publishing:
             batch.release()
 
     def send_released(self) -> None:
-        """Sends messages to all members, and delivers some here. Unreachable members miss them.
-
-        The caller must request another tick if `undelivered` is not empty afterwards.
-        """
+        """Delivers messages here and sends them to all members. Unreachable ones miss them."""
         part: list[tuple[bool, bytes, bytes]] = []
         size = 0
-        while self._batches and self._batches[0].is_released:
-            batch = self._batches.popleft()
+        while self.batches and self.batches[0].is_released:
+            batch = self.batches.popleft()
+            self._pubsub.queued_bytes -= batch.size
+            self._pubsub.queued_work -= batch.work
             for one in batch.messages:
-                if batch.has_failed and one.awaits_commit:
-                    self._pubsub.queued_bytes -= one.size
-                    continue
-                self.undelivered.append(one)
+                message = one.is_for_shard, one.channel, one.text
+                self._pubsub.receive(*message)
                 if not one.is_local:
                     length = len(one.channel) + len(one.text) + _OVERHEAD_BYTES
                     if size + length > PUBLICATION_BYTES_MAX:
                         self._send(part)
                         part, size = [], 0
-                    part.append((one.is_for_shard, one.channel, one.text))
+                    part.append(message)
                     size += length
         self._send(part)
-        # A commit can release thousands of messages, so their time is limited. But a tick delivers
-        # as many as it has queued. Otherwise writers could outpace their notifications.
-        for _ in range(min(self._added, len(self.undelivered))):
-            self._deliver(self.undelivered.popleft())
-        self._added = 0
-        for one in self._time.take(self.undelivered):
-            self._deliver(one)
-
-    def _deliver(self, message: Publication) -> None:
-        self._pubsub.queued_bytes -= message.size
-        self._pubsub.receive(message.is_for_shard, message.channel, message.text)
 
     def update_congestion(self, now: float) -> bool:
         """Returns whether waiting publishers may continue now. Call it at the end of a tick."""
         pubsub, may_have_waited = self._pubsub, self._pubsub.is_congested
-        backlog_bytes = max(self._port.publication_backlog_bytes(), pubsub.queued_bytes)
-        has_backlog = backlog_bytes > CONGESTED_BYTES
+        is_link_slow = self._port.publication_backlog_bytes() > CONGESTED_BYTES
+        has_backlog = is_link_slow or pubsub.has_long_queue
         pubsub.is_congested = self._was_congested = has_backlog and now < self._resume_at
         if pubsub.is_congested:
             return False
@@ -178,11 +137,12 @@ class Receiving:
 
     def __init__(self, pubsub: PubSub, monotonic: Callable[[], float]) -> None:
         self._pubsub = pubsub
-        self._time = _DeliveryTime(monotonic)
+        self._monotonic = monotonic
         self.messages: deque[tuple[bool, bytes, bytes]] = deque()
         #: Size of the messages taken since `messages` was last empty.
         self._taken_bytes = 0
         self._paused: set[PeerLink] = set()
+        self._interrupted_at = math.inf
 
     def take(self, link: PeerLink, publications: Publications) -> None:
         self.messages.extend(publications.messages)
@@ -194,10 +154,13 @@ class Receiving:
 
     def deliver(self) -> None:
         """The caller must request another tick if `messages` is not empty afterwards."""
-        for message in self._time.take(self.messages):
-            self._pubsub.receive(*message)
-        if self.messages:
-            return
-        self._taken_bytes = 0
+        now = self._monotonic()
+        until = now + min(max(now - self._interrupted_at, _DELIVERY_MIN_S), _DELIVERY_MAX_S)
+        while self.messages:
+            self._pubsub.receive(*self.messages.popleft())
+            if self.messages and (now := self._monotonic()) > until:
+                self._interrupted_at = now
+                return
+        self._taken_bytes, self._interrupted_at = 0, math.inf
         while self._paused:
             self._paused.pop().is_paused = False

@@ -152,7 +152,7 @@ class ClusterServing:
         self.execution = execution
         self.late_replies = late_replies
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
-        self._publishing = Publishing(parts.port, self.replicas, pubsub, monotonic)
+        self._publishing = Publishing(parts.port, self.replicas, pubsub)
         self._receiving = Receiving(pubsub, monotonic)
         self._output = output
         self._pubsub = pubsub
@@ -268,7 +268,7 @@ class ClusterServing:
             self._is_fsync_always = is_always
             replicas.core.set_fsync_always(is_always)
         messages = replicas.commit(writes, now)
-        if self._pubsub.queued_bytes or self._pubsub.is_congested:
+        if self._publishing.batches or self._pubsub.is_congested:
             self._publishing.send_released()
             if self._publishing.update_congestion(now):
                 self.forwarding.report_room()
@@ -284,8 +284,7 @@ class ClusterServing:
             self.forwarding.report_room()
             execution.retry_held()
         own = self.connections.own
-        has_messages = self._receiving.messages or self._publishing.undelivered
-        if own.requests or own.replies or execution.has_work or has_messages:
+        if own.requests or own.replies or execution.has_work or self._receiving.messages:
             self._output.request_tick()
         deadline = replicas.core.deadline
         self._due_at = max(deadline, now)

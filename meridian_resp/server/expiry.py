@@ -15,8 +15,8 @@ slices, so at most one large hash is being loaded for this purpose.
 A cycle takes `CYCLE_S`, or more with a higher `active-expire-effort`. It also deletes the elements
 of long ranges that commands have removed. There are `hz` cycles per second, as part of the
 server's periodic work. While more is due, the next cycle follows after `BUSY_S` at the latest.
-Back-pressure adds to that pause. In a cluster, a cycle that has written to a full partition must
-be committed before the next one begins.
+Back-pressure adds to that pause. In a cluster, no cycle runs while earlier ones make up over half
+of the uncommitted bytes of a full partition. With a smaller share, writers could outpace them.
 
 Writers can add work faster than that. When work has been due for a second, expiry is *behind*, and
 the pause is `CYCLE_S`. A cycle then takes as many items from each index as writers have added, for
@@ -27,7 +27,8 @@ length of that delay.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections import deque
+from collections.abc import Callable, Container, Generator
 from functools import partial
 from typing import Final
 
@@ -100,8 +101,8 @@ class Expiry:
         self._due_since_s = math.inf
         #: The size of each index after the last cycle.
         self._last_sizes = dict(self._pruned_sizes)
-        #: The full logs that the last cycle has written to, with the index of its entry.
-        self._uncommitted: list[tuple[GroupLog, int]] = []
+        #: The uncommitted entries of cycles in each log, as (index, size).
+        self._entries: dict[GroupLog, deque[tuple[int, int]]] = {}
         self._next_at_s = 0.0
         self._wakeup = Wakeup()
         #: The hash whose expired fields are being removed, as (keyspace id, key).
@@ -143,20 +144,28 @@ class Expiry:
         ):
             self._due_since_s = math.inf
             return False
-        if any(log.full_index and log.applied < index for log, index in self._uncommitted):
+        started, databases = self._monotonic(), self._keyspace.state.all_databases
+        indexes = {one.log: one.log.last for one in databases if one.log is not None}
+        if self._keeps_a_log_full(indexes):
             return True
-        started = self._monotonic()
-        logs = [one.log for one in self._keyspace.state.all_databases if one.log is not None]
-        indexes = [log.last for log in logs]
         has_more = self._cycle(started, late_s)
-        self._uncommitted = [
-            (log, log.last)
-            for log, before in zip(logs, indexes, strict=True)
-            if log.full_index and log.last > before
-        ]
+        for log, before in indexes.items():
+            if log.last > before and log.waiting:
+                self._entries.setdefault(log, deque()).append((log.last, len(log.waiting[-1])))
         self._last_sizes = {index: len(index) for index in self._last_sizes}
         self.spent_s += self._monotonic() - started
         return has_more
+
+    def _keeps_a_log_full(self, led: Container[GroupLog]) -> bool:
+        """Forgets committed entries; returns whether the others exceed the share of cycles."""
+        for log, entries in list(self._entries.items()):
+            while entries and entries[0][0] <= log.applied:
+                entries.popleft()
+            if not entries or log not in led:
+                del self._entries[log]
+            elif log.full_index and 2 * sum([size for _, size in entries]) > log.waiting_bytes:
+                return True
+        return False
 
     def _cycle(self, started: float, late_s: float = 0.0) -> bool:
         """Runs a cycle; returns whether more keys are due."""

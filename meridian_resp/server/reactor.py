@@ -175,7 +175,7 @@ class Reactor:
         """Returns ready sockets; no clients while input of the previous tick is left over."""
         events = [] if self.received else self._io.poll(self._events_max)
         if self._turns.pressure_s > _PAUSE_ALL_S and self._cluster is not None:
-            # With a pause after each tick, a link could wait for its turn until leaders change.
+            # With a pause after each tick, links could be read so late that leaderships are lost.
             # Polling all sockets keeps the order in which epoll reports the clients.
             is_link = self._cluster.is_link
             ready = self._io.poll(len(self._sessions.by_number) + _LINKS_MAX)

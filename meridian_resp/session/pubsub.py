@@ -30,6 +30,8 @@ _OVERHEAD_BYTES: Final = 64
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
 #: Publishers on a cluster node wait if its queued messages, or those on a link, exceed this size.
 CONGESTED_BYTES: Final = 4 << 20
+#: They also wait if `PubSub.queued_work` exceeds this, since a tick may deliver the whole queue.
+_CONGESTED_WORK: Final = 200_000
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
 
@@ -51,11 +53,6 @@ class Publication(NamedTuple):
     text: bytes
     awaits_commit: bool
     is_local: bool = False
-
-    @property
-    def size(self) -> int:
-        """What it counts in a queue, in bytes."""
-        return len(self.channel) + len(self.text) + _OVERHEAD_BYTES
 
 
 class Topics:
@@ -121,6 +118,8 @@ class PubSub:
         script_clients: on a cluster node, the clients whose scripts have published in this tick.
         outgoing_bytes: size of `outgoing`.
         queued_bytes: size of the messages of this and earlier ticks that are not delivered yet.
+        outgoing_work, queued_work: for the same messages, the number of local subscribers plus
+            that of the patterns to match. Notifications do not count.
         is_congested: publishers should wait. It is reset by routing/publications.py.
     """
 
@@ -140,6 +139,7 @@ class PubSub:
         self.outgoing: list[Publication] = []
         self.script_clients: set[Session] = set()
         self.outgoing_bytes = self.queued_bytes = 0
+        self.outgoing_work = self.queued_work = 0
         self.is_congested = False
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
         self.patterns = Topics(b"p", lambda session: session.patterns, _count_common)
@@ -175,9 +175,21 @@ class PubSub:
                 "Publish less at a time, or raise the option peer-queue-max"
             )
         if is_for_shard:
-            return len(self.shard_channels.subscribers.get(channel, ()))
-        by_pattern = [len(subscribers) for _, subscribers in self._matching(channel)]
-        return len(self.channels.subscribers.get(channel, ())) + sum(by_pattern)
+            count = work = len(self.shard_channels.subscribers.get(channel, ()))
+        else:
+            by_pattern = [len(subscribers) for _, subscribers in self._matching(channel)]
+            count = len(self.channels.subscribers.get(channel, ())) + sum(by_pattern)
+            work = count + len(self.patterns.subscribers)
+        self.outgoing_work += work
+        self.queued_work += work
+        if self.queued_work > _CONGESTED_WORK:
+            self.is_congested = True
+        return count
+
+    @property
+    def has_long_queue(self) -> bool:
+        """Whether publishers should wait until queued messages are delivered."""
+        return self.queued_bytes > CONGESTED_BYTES or self.queued_work > _CONGESTED_WORK
 
     def notify(self, channel: bytes, text: bytes, *, is_local: bool) -> None:
         """Publishes a keyspace notification. It is dropped if too many messages are queued."""
@@ -193,10 +205,10 @@ class PubSub:
         if self.queued_bytes > self._queued_bytes_max:
             return False
         self.outgoing.append(message)
-        size = message.size
+        size = len(message.channel) + len(message.text) + _OVERHEAD_BYTES
         self.outgoing_bytes += size
         self.queued_bytes += size
-        if self.outgoing_bytes > CONGESTED_BYTES:
+        if self.queued_bytes > CONGESTED_BYTES:
             self.is_congested = True
         if self.queued_bytes > self._queued_bytes_max:
             logger.warning(

@@ -287,24 +287,37 @@ async def test_messages_that_wait_for_a_commit_count_too(autojump_clock: Clock) 
         assert await publisher.replies(1) == [0]
 
 
-async def test_messages_behind_a_commit_are_delivered_over_several_ticks(
+async def test_publishers_wait_while_many_deliveries_are_queued_behind_a_commit(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("meridian_resp.session.pubsub._CONGESTED_WORK", 100, raising=False)
+    author, publisher, *subscribers = [servers.connect(1) for _ in range(12)]
+    for subscriber in subscribers:
+        await subscriber.ask("SUBSCRIBE news")
+    servers.isolate(1)
+    author.send("MULTI", f"SET {A} 1", "PUBLISH other text", "EXEC")
+    await author.take()
+    publisher.send(*[f"PUBLISH news {number}" for number in range(100)])
+    assert await publisher.take() == [10] * 11
+    servers.heal()
+    assert await publisher.replies(89) == [10] * 89
+    assert [int(text) for _, _, text in await subscribers[0].take()] == list(range(100))
+
+
+async def test_the_messages_of_a_write_are_delivered_before_the_next_command(
     servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publications, "_DELIVERY_MAX_S", -1)
-    subscriber, author, context = servers.connect(1), servers.connect(1), servers[1].node.context
-    await subscriber.ask("SUBSCRIBE news")
-    messages, ticks = [f"PUBLISH news {number}" for number in range(100)], context.ticks
-    await servers.ask(1, *messages)
-    assert len(await subscriber.take()) == 100
-    assert context.ticks < ticks + 20, "others are delivered in the tick that publishes them"
-    servers.isolate(1)
-    author.send("MULTI", f"SET {A} 1", "PUBLISH other text", "EXEC")
-    await servers.ask(1, *messages)
-    assert await subscriber.take() == []
-    ticks = context.ticks
-    servers.heal()
-    assert [int(text) for _, _, text in await subscriber.take()] == list(range(100))
-    assert context.ticks >= ticks + 100
+    script = "redis.call('incr', KEYS[1]) for i = 1, 100 do redis.call('publish', 'news', i) end"
+    client = servers.connect(1)
+    await client.ask("HELLO 3", "SUBSCRIBE news")
+    client.send(request("EVAL", script, 1, A))
+    received = []
+    while (reply := await client.read()) is not None:
+        received.append(reply)
+    client.send("UNSUBSCRIBE")
+    received += await client.take()
+    assert [kind for kind, _, _ in received] == ["message"] * 100 + ["unsubscribe"]
 
 
 async def test_notifications_are_dropped_while_too_many_wait(autojump_clock: Clock) -> None:
