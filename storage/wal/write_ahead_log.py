@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import frozen
 
 from storage.filenames import segment_name
-from storage.wal.format import HEADER_BYTES, SegmentHeader
+from storage.wal.format import HEADER_BYTES, SEGMENT_BYTES_MAX, SegmentHeader
 from storage.wal.writer import SegmentWriter
 
 if TYPE_CHECKING:
@@ -136,6 +136,8 @@ class WriteAheadLog:
         self._recovered_ids: Mapping[int, int] = {}
         self._files = files
         self.resize(segment_bytes)
+        #: The open segment is not full below this position, however small segments are.
+        self._position_min = 0
         self._salt = salt
         self._sealed_unsynced: list[SegmentWriter] = []
         #: The offset in the newest mark, which the next sync makes durable.
@@ -202,7 +204,10 @@ class WriteAheadLog:
 
     def is_full(self) -> bool:
         """Returns whether the open segment should be sealed now."""
-        return self.writer is not None and self.writer.file.position >= self._rotate_at
+        if self.writer is None:
+            return False
+        position = self.writer.file.position
+        return position >= self._rotate_at and position >= self._position_min
 
     def has_room(self, length: int) -> bool:
         """Returns whether a record of this length can be appended to the open segment."""
@@ -222,7 +227,8 @@ class WriteAheadLog:
         """Seals the open segment, if any, and returns it. Opens the spare one.
 
         Args:
-            opening: optional first record of the new segment.
+            opening: optional first record of the new segment. The segment takes at least as many
+                bytes again. Otherwise each append could cause another copy of a long first record.
 
         Raises:
             OSError: the new segment could not be started. The spare file was closed.
@@ -240,6 +246,7 @@ class WriteAheadLog:
             self._copies.append(opening)
             self._copy_ends.append(self.appended_offset)
         sealed, self.writer = self.writer, writer
+        self._position_min = min(2 * len(opening), SEGMENT_BYTES_MAX // 2)
         self.last_number += 1
         if sealed is not None:
             self._sealed_unsynced.append(sealed)
