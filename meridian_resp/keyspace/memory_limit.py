@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, MutableSet
 
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
+    from storage.group_log import GroupLog
 
 #: A tick evicts at most this many keys, unless it needs more to offset its own writes.
 _EVICTIONS_MAX: Final = 1000
@@ -80,6 +81,8 @@ class MemoryLimit:
         #: Set when there is room, cleared when the excess is above `_margin_bytes`. Without it,
         #: an idle server would load and drop large values forever.
         self._had_room = False
+        #: The log entries of the last tick that has evicted `_EVICTIONS_MAX` keys, as indexes.
+        self._entries: dict[GroupLog, int] = {}
 
     @property
     def _used_bytes(self) -> int:
@@ -155,10 +158,13 @@ class MemoryLimit:
         excess = total + OVERHEAD_BYTES - self.bytes_max
         self._had_room = excess <= (self._margin_bytes if self._had_room else 0)
         self.is_searching = False
-        if excess > 0 and self._may_evict:
-            chosen, freed, count = self._choose(excess, added)
+        quota = 0 if excess > 0 and self.awaits_commit else _EVICTIONS_MAX
+        if excess > 0 and self._may_evict and (quota or added > 0):
+            chosen, freed, count = self._choose(excess, added, quota)
+            if quota and count >= quota:
+                self._entries = {one.log: one.log.last + 1 for one, _ in chosen if one.log}
             # Freeing some bytes is not enough: each tick may add a key that can be evicted.
-            has_more = self.is_searching or (count >= _EVICTIONS_MAX and freed >= added)
+            has_more = self.is_searching or (count >= quota and freed >= added)
             self.is_exceeded = freed < excess and not has_more
             self._bytes_before -= freed
             return chosen
@@ -166,6 +172,11 @@ class MemoryLimit:
         must_refuse = self.is_exceeded or self.policy is EvictionPolicy.NOEVICTION
         self.is_exceeded = excess > 0 and must_refuse
         return []
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether the last evictions are uncommitted in a full partition, so that more wait."""
+        return any(log.full_index and log.applied < index for log, index in self._entries.items())
 
     def forget_deleted(self) -> None:
         """Removes deleted keys from the cache. Must be called after the commit of the tick."""
@@ -210,15 +221,15 @@ class MemoryLimit:
 
     # --- choosing keys ---
 
-    def _choose(self, excess: int, added: int) -> tuple[list[Place], int, int]:
-        """Returns keys to delete, their size in bytes, and their count for `_EVICTIONS_MAX`."""
+    def _choose(self, excess: int, added: int, quota: int) -> tuple[list[Place], int, int]:
+        """Returns keys to delete, their size in bytes, and their count for the quota."""
         freed = count = 0
         chosen: list[tuple[Database, bytes, Live]] = []
         for database, key, live in self._candidates():
             chosen.append((database, key, live))
             freed += live_bytes(key, live)
             count += 1 + len(key) // _LONG_KEY_BYTES
-            if freed >= excess or (count >= _EVICTIONS_MAX and freed >= added):
+            if freed >= excess or (count >= quota and freed >= added):
                 break
         for database, key, live in chosen:
             database.hot[hash(key) & SHARD_MASK][key] = live

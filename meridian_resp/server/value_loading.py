@@ -9,7 +9,7 @@ A partition that this node leads in place of its preferred leader is loaded only
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 import trio.lowlevel
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.keyspace import Keyspace
     from meridian_resp.server.reactor import Reactor
+
+#: Time between two checks while evictions wait for a commit.
+_COMMIT_WAIT_S: Final = 0.005
 
 
 class ValueLoading:
@@ -95,7 +98,7 @@ class ValueLoading:
             # Drop the deletions of expired keys that loading has recorded, because no command will
             # apply them.
             keyspace.effects.clear()
-            await trio.lowlevel.checkpoint()
+            await trio.sleep(_COMMIT_WAIT_S if limit.awaits_commit and not may_load else 0)
         self._slices = None
 
     @property

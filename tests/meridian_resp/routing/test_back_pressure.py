@@ -167,3 +167,33 @@ async def test_links_are_read_in_each_tick_while_storage_pauses_all_clients(
         await trio.sleep(0.06)
         assert len(read_at) == 1
         assert [await client.read() for client in clients] == ["PONG"] * 100
+
+
+async def test_a_lower_maxmemory_does_not_overfill_the_log(autojump_clock: Clock) -> None:
+    async with large_segments() as (servers, nursery):
+        client, long_key = servers.connect(1), TAG.ljust(500, "k")
+        await client.pipeline(*[f"SET {long_key}{number} 1" for number in range(8000)])
+        slow_down(servers, nursery, 1_000_000)
+        await client.ask("CONFIG SET maxmemory 100000 maxmemory-policy allkeys-lru")
+        log, peak_bytes = servers[1].serving.replicas.served[1].group.log, 0
+        for _ in range(70):
+            await trio.sleep(0.1)
+            await client.ask("PING")
+            peak_bytes = max(peak_bytes, log.waiting_bytes)
+        assert 1 << 20 < peak_bytes < 2 << 20
+        assert await client.ask("DBSIZE") < 200
+
+
+async def test_an_uncommitted_entry_larger_than_a_segment_is_not_copied_for_each_write(
+    autojump_clock: Clock,
+) -> None:
+    async with joined() as servers:
+        servers.isolate(1)
+        client, log = servers.connect(1), servers[1].engine.store.log
+        await client.ask("CONSISTENCY ONE")
+        assert await client.ask(f"MSET {' '.join(f'{TAG}{n} {VALUE}' for n in range(12))}") == "OK"
+        before = log.last_number
+        servers.held -= {(2, 1), (3, 1)}  # it follows the other partitions again
+        for number in range(20):
+            assert await servers.ask(2, f"INCR {KEYS[2]}") == number + 1
+        assert before <= log.last_number <= before + 1
