@@ -175,7 +175,7 @@ class MemoryLimit:
 
     @property
     def awaits_commit(self) -> bool:
-        """Whether the last evictions are uncommitted in a full partition, so that more wait."""
+        """Whether eviction waits, because its last entry in a full partition is uncommitted."""
         return any(log.full_index and log.applied < index for log, index in self._entries.items())
 
     def forget_deleted(self) -> None:

@@ -86,14 +86,20 @@ class Publishing:
         else:
             batch.release()
 
-    def send_released(self) -> None:
-        """Delivers messages here and sends them to all members. Unreachable ones miss them."""
+    def send_released(self) -> bool:
+        """Delivers messages here and sends them to all members. Unreachable ones miss them.
+
+        Returns whether publishers that have had their turn may continue.
+        """
+        has_new_turns = False
         part: list[tuple[bool, bytes, bytes]] = []
         size = 0
         while self.batches and self.batches[0].is_released:
             batch = self.batches.popleft()
             self._pubsub.queued_bytes -= batch.size
             self._pubsub.queued_work -= batch.work
+            has_new_turns |= bool(self._pubsub.had_turn)
+            self._pubsub.had_turn.clear()
             for one in batch.messages:
                 message = one.is_for_shard, one.channel, one.text
                 self._pubsub.receive(*message)
@@ -105,12 +111,13 @@ class Publishing:
                     part.append(message)
                     size += length
         self._send(part)
+        return has_new_turns
 
     def update_congestion(self, now: float) -> bool:
         """Returns whether waiting publishers may continue now. Call it at the end of a tick."""
         pubsub, may_have_waited = self._pubsub, self._pubsub.is_congested
-        is_link_slow = self._port.publication_backlog_bytes() > CONGESTED_BYTES
-        has_backlog = is_link_slow or pubsub.has_long_queue
+        backlog_bytes = max(self._port.publication_backlog_bytes(), pubsub.queued_bytes)
+        has_backlog = backlog_bytes > CONGESTED_BYTES
         pubsub.is_congested = self._was_congested = has_backlog and now < self._resume_at
         if pubsub.is_congested:
             return False

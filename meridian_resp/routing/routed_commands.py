@@ -398,7 +398,8 @@ class RoutedCommands:
             self._forwarding.require_idle(context.session)
             if command.is_script and command.is_write and self._replicas.overfilled:
                 self._forwarding.wait_for_room(context.session)
-            if context.server.pubsub.is_congested and command.spec.name in _PUBLISHING:
+            is_publishing = command.spec.name in _PUBLISHING
+            if is_publishing and not context.server.pubsub.take_turn(context.session):
                 self._forwarding.wait_for_room(context.session)
         return command.handler(context, arguments)
 
@@ -559,8 +560,8 @@ class RoutedCommands:
             self._forwarding.require_idle(session)
         if (local or not keys) and not _must_run_here(context) and self._lacks_room(queue, keys):
             self._forwarding.wait_for_room(session)
-        is_congested = context.server.pubsub.is_congested and not _must_run_here(context)
-        if is_congested and any(spec.name in _PUBLISHING for spec, _ in queue):
+        publishes = any(spec.name in _PUBLISHING for spec, _ in queue)
+        if publishes and not (_must_run_here(context) or context.server.pubsub.take_turn(session)):
             self._forwarding.wait_for_room(session)
         watched = _watched_versions(session)
         if watched is None:

@@ -269,8 +269,8 @@ class ClusterServing:
             replicas.core.set_fsync_always(is_always)
         messages = replicas.commit(writes, now)
         if self._publishing.batches or self._pubsub.is_congested:
-            self._publishing.send_released()
-            if self._publishing.update_congestion(now):
+            has_new_turns = self._publishing.send_released()
+            if self._publishing.update_congestion(now) or has_new_turns:
                 self.forwarding.report_room()
         if self._tracking.is_active:
             self._feed.subscribe()

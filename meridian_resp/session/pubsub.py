@@ -30,7 +30,7 @@ _OVERHEAD_BYTES: Final = 64
 _UNCHECKED_BYTES_MAX: Final = 8 << 20
 #: Publishers on a cluster node wait if its queued messages, or those on a link, exceed this size.
 CONGESTED_BYTES: Final = 4 << 20
-#: They also wait if `PubSub.queued_work` exceeds this, since a tick may deliver the whole queue.
+#: Above this `PubSub.queued_work`, they take turns, since one tick may deliver the whole queue.
 _CONGESTED_WORK: Final = 200_000
 #: Commands that a subscriber may use in RESP2, where it could confuse replies with messages.
 _FOR_SUBSCRIBERS: Final = frozenset({"ping", "quit", "reset"})
@@ -120,6 +120,7 @@ class PubSub:
         queued_bytes: size of the messages of this and earlier ticks that are not delivered yet.
         outgoing_work, queued_work: for the same messages, the number of local subscribers plus
             that of the patterns to match. Notifications do not count.
+        had_turn: the clients that have published at a high `queued_work` since the last delivery.
         is_congested: publishers should wait. It is reset by routing/publications.py.
     """
 
@@ -140,6 +141,7 @@ class PubSub:
         self.script_clients: set[Session] = set()
         self.outgoing_bytes = self.queued_bytes = 0
         self.outgoing_work = self.queued_work = 0
+        self.had_turn: set[Session] = set()
         self.is_congested = False
         self.channels = Topics(b"", lambda session: session.channels, _count_common)
         self.patterns = Topics(b"p", lambda session: session.patterns, _count_common)
@@ -182,14 +184,15 @@ class PubSub:
             work = count + len(self.patterns.subscribers)
         self.outgoing_work += work
         self.queued_work += work
-        if self.queued_work > _CONGESTED_WORK:
-            self.is_congested = True
         return count
 
-    @property
-    def has_long_queue(self) -> bool:
-        """Whether publishers should wait until queued messages are delivered."""
-        return self.queued_bytes > CONGESTED_BYTES or self.queued_work > _CONGESTED_WORK
+    def take_turn(self, session: Session) -> bool:
+        """Returns whether a client of a cluster node may publish now, instead of waiting."""
+        if self.is_congested or session in self.had_turn:
+            return False
+        if self.queued_work > _CONGESTED_WORK:
+            self.had_turn.add(session)
+        return True
 
     def notify(self, channel: bytes, text: bytes, *, is_local: bool) -> None:
         """Publishes a keyspace notification. It is dropped if too many messages are queued."""
@@ -208,7 +211,7 @@ class PubSub:
         size = len(message.channel) + len(message.text) + _OVERHEAD_BYTES
         self.outgoing_bytes += size
         self.queued_bytes += size
-        if self.queued_bytes > CONGESTED_BYTES:
+        if self.outgoing_bytes > CONGESTED_BYTES:
             self.is_congested = True
         if self.queued_bytes > self._queued_bytes_max:
             logger.warning(

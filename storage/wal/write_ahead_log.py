@@ -227,8 +227,8 @@ class WriteAheadLog:
         """Seals the open segment, if any, and returns it. Opens the spare one.
 
         Args:
-            opening: optional first record of the new segment. The segment takes at least as many
-                bytes again. Otherwise each append could cause another copy of a long first record.
+            opening: optional first record of the new segment. `is_full` stays false until the
+                segment has twice its length, or each append could cause another copy of it.
 
         Raises:
             OSError: the new segment could not be started. The spare file was closed.

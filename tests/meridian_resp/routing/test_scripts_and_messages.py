@@ -298,9 +298,12 @@ async def test_publishers_wait_while_many_deliveries_are_queued_behind_a_commit(
     author.send("MULTI", f"SET {A} 1", "PUBLISH other text", "EXEC")
     await author.take()
     publisher.send(*[f"PUBLISH news {number}" for number in range(100)])
-    assert await publisher.take() == [10] * 11
+    assert await publisher.take() == [10] * 12
+    other = servers.connect(1)
+    other.send("PUBLISH other text")
+    assert await other.take() == [0], "each client has a turn"
     servers.heal()
-    assert await publisher.replies(89) == [10] * 89
+    assert await publisher.replies(88) == [10] * 88
     assert [int(text) for _, _, text in await subscribers[0].take()] == list(range(100))
 
 
