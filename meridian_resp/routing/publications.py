@@ -36,7 +36,7 @@ _OVERHEAD_BYTES: Final = 16
 #: time for which other work has delayed them.
 _DELIVERY_MIN_S: Final = 0.005
 _DELIVERY_MAX_S: Final = 0.1
-#: Waiting publishers get a turn after this time if other messages keep a link congested.
+#: Waiting publishers continue after this time if other messages keep a link or the queue full.
 _RESUME_AFTER_S: Final = 1.0
 
 

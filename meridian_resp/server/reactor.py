@@ -63,7 +63,7 @@ _YIELD_AFTER_S: Final = 0.002
 _NEW_ELEMENTS_MAX: Final = 10_000
 #: Back-pressure above this value pauses all clients, not only heavy writers.
 _PAUSE_ALL_S: Final = 0.02
-#: Above the number of sockets that are not clients; see `TransportOptions.links_max`.
+#: An upper bound on the sockets that are not clients; see `TransportOptions.links_max`.
 _LINKS_MAX: Final = 10_000
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1

@@ -120,7 +120,7 @@ class PubSub:
         queued_bytes: size of the messages of this and earlier ticks that are not delivered yet.
         outgoing_work, queued_work: for the same messages, the number of local subscribers plus
             that of the patterns to match. Notifications do not count.
-        had_turn: the clients that have published at a high `queued_work` since the last delivery.
+        had_turn: the clients that took a turn at a high `queued_work` since the last delivery.
         is_congested: publishers should wait. It is reset by routing/publications.py.
     """
 

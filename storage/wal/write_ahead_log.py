@@ -228,7 +228,7 @@ class WriteAheadLog:
 
         Args:
             opening: optional first record of the new segment. `is_full` stays false until the
-                segment has twice its length, or each append could cause another copy of it.
+                segment is twice as long as this record. Otherwise each append could copy it again.
 
         Raises:
             OSError: the new segment could not be started. The spare file was closed.
