@@ -250,28 +250,19 @@ async def test_cycles_follow_faster_while_expiry_is_behind(
     assert pauses[1] == pytest.approx(BUSY_S) and pauses[-1] == pytest.approx(CYCLE_S)
 
 
-def test_expiry_keeps_up_with_long_ticks_that_add_keys() -> None:
+@pytest.mark.parametrize(
+    ("write", "count"), [("SET {} v PX 100", 500), ("HSETEX {} PX 100 FIELDS 1 f v", 100)]
+)
+def test_expiry_keeps_up_with_long_ticks_that_add_keys_or_fields(write: str, count: int) -> None:
     server = SimulatedServer().open()
     client = server.connect()
     for turn in range(40):
-        server.ask(client, *[f"SET key:{turn}:{n} v PX 100" for n in range(500)])
+        server.ask(client, *[write.format(f"key:{turn}:{n}") for n in range(count)])
         server.pass_s(0.2)
         server.io.reading_s = CYCLE_S
         server.node.expiry._try_cycle()
         server.io.reading_s = 0
-    assert keys_left(server) < 5000
-
-
-def test_fields_expire_as_fast_as_long_ticks_add_them() -> None:
-    server = SimulatedServer().open()
-    client = server.connect()
-    for turn in range(40):
-        server.ask(client, *[f"HSETEX key:{turn}:{n} PX 100 FIELDS 1 f v" for n in range(100)])
-        server.pass_s(0.2)
-        server.io.reading_s = CYCLE_S
-        server.node.expiry._try_cycle()
-        server.io.reading_s = 0
-    assert keys_left(server) < 1000
+    assert keys_left(server) < 10 * count
 
 
 def test_one_large_hash_does_not_make_a_cycle_long() -> None:
