@@ -378,8 +378,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "script-limits",
         "EVAL, EVALSHA, SCRIPT DEBUG",
         "scripts may take all memory of the machine, and are kept until SCRIPT FLUSH",
-        "a script may use 256 MB; of the scripts that only EVAL has cached, 500 recently used "
-        "ones are kept, as in Redis 7.4; there is no debugger",
+        "a script may use 256 MB, and have 1 GB of code; of the scripts that only EVAL has "
+        "cached, 500 recently used ones are kept, as in Redis 7.4; there is no debugger",
         "One script should not end the server, and clients that build scripts from data should "
         "not fill its memory.",
     ),

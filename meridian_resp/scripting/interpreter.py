@@ -42,6 +42,8 @@ scripts = logging.getLogger("meridian.scripts")
 
 #: Maximum memory of a script, including garbage.
 MEMORY_BYTES_MAX: Final = 256 << 20
+#: Maximum length of Lua code; see varargs.lua.
+CODE_BYTES_MAX: Final = 1 << 30
 #: Reserved for values that Python passes to Lua. One of them may be string number 2**22 + 1, for
 #: which Lua allocates a new string table of 64 MB.
 _RESERVE_BYTES: Final = 72 << 20
@@ -178,7 +180,7 @@ class Interpreter:
             self._functions(),
             self._libraries(contents),
             self._lua.execute(_SOURCES["registration.lua"], name=_CHUNK_NAME),
-            self._lua.execute(_SOURCES["varargs.lua"], name=_CHUNK_NAME),
+            self._lua.execute(_SOURCES["varargs.lua"], CODE_BYTES_MAX, name=_CHUNK_NAME),
             self._null,
             contents,
             REDIS_VERSION.encode(),

@@ -1,10 +1,15 @@
--- Avoids a heap overflow in Lua 5.1 (CVE-2014-5461), which the Lua of lupa still has.
+-- Compiles code. Avoids two memory errors of Lua 5.1, which the Lua of lupa still has.
 --
--- If a function uses `...`, Lua reserves no stack space for the named parameters that a call leaves
--- out. The spare slots of the stack cover three. A function that has `...` but does not use it gets
--- the table `arg` instead, and that path reserves the space. So the body of a function with more
--- parameters moves into an inner function without any. The line numbers stay the same.
+-- CVE-2014-5461: if a function uses `...`, Lua reserves no stack space for the named parameters
+-- that a call leaves out. The spare slots of the stack cover three. A function that has `...` but
+-- does not use it gets the table `arg` instead, and that path reserves the space. So the body of a
+-- function with more parameters moves into an inner function without any. The line numbers stay
+-- the same.
+--
+-- CVE-2025-46819: the lexer adds up the delimiters of a long string in a 32-bit integer, which
+-- overflows at 2 GB. So long code is refused.
 
+local source_bytes_max = ...
 local loadstring, setfenv, unpack = loadstring, setfenv, unpack
 local find, match, sub, concat = string.find, string.match, string.sub, table.concat
 
@@ -94,6 +99,9 @@ end
 
 -- Like `loadstring`.
 return function(source, name)
+  if #source > source_bytes_max then
+    return nil, 'code may have at most ' .. source_bytes_max .. ' bytes; pass data as arguments'
+  end
   local f, message = loadstring(source, name)
   -- A list of parameters ends with `)`, possibly after a comment.
   if not f or not (find(source, '%.%.%.%s*[)-]') or find(source, '\0', 1, true)) then

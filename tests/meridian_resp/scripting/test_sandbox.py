@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meridian_resp.scripting import interpreter
 from tests.harness.simulated_server import SimulatedServer, request
 
 TOO_MANY = b"too many results to unpack"
@@ -225,6 +226,26 @@ def test_a_function_with_many_parameters_and_varargs(function: str, expected: by
 def test_a_zero_byte_cannot_hide_varargs(script: str, expected: bytes) -> None:
     server = SimulatedServer().open()
     assert expected in server.ask(server.connect(), request("EVAL", script, 0))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("EVAL", " " * 1001, 0),
+        ("EVAL", "assert(loadstring((' '):rep(1001)))", 0),
+        ("EVAL", "assert(load(string.gmatch((' '):rep(1001), '.')))", 0),
+        ("FUNCTION", "LOAD", "#!lua name=long\n" + " " * 1001),
+    ],
+    ids=["script", "loadstring", "load", "library"],
+)
+def test_code_that_could_overflow_the_lexer_is_refused(
+    command: tuple[str | int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interpreter, "CODE_BYTES_MAX", 1000)
+    server = SimulatedServer().open()
+    client = server.connect()
+    assert b"code may have at most 1000 bytes" in server.ask(client, request(*command))
+    assert server.ask(client, request("EVAL", "return 1".ljust(1000), 0)) == b":1\r\n"
 
 
 def test_error_handlers_do_not_nest_deep_matches() -> None:
