@@ -44,6 +44,7 @@ logger = logging.getLogger(__name__)
 _MULTI, _EXEC = bulks([b"MULTI"]), bulks([b"EXEC"])
 #: The limit for one tick if replicas have no output limit.
 _TICK_BYTES_MAX: Final = 2 << 30
+TICK_TOO_LONG: Final = "the writes of one tick exceed client-output-buffer-limit"
 
 
 @attrs.define
@@ -210,7 +211,7 @@ class CommandStream:
         tick.size += len(encoded)
         limit = self._context.settings.client_output_buffer_limit.replica.hard_bytes
         if tick.size > (limit or _TICK_BYTES_MAX):
-            tick.failure = "the writes of one tick exceed client-output-buffer-limit"
+            tick.failure = TICK_TOO_LONG
         elif isinstance(words, GroupPosition):
             self._positions[index, words[2], words[3]] = encoded
         else:

@@ -25,7 +25,7 @@ from meridian_resp.config.errors import ValueRefusedError
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.system_records import Position
 from meridian_resp.protocol.replies import bulks, error
-from meridian_resp.server.command_stream import CommandStream, Tick
+from meridian_resp.server.command_stream import TICK_TOO_LONG, CommandStream, Tick
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.replies import LongReply, PendingReply
 from meridian_resp.session.statistics import StreamStatistics
@@ -329,6 +329,8 @@ class RedisReplicas:
         tick = self._stream.take_tick()
         if tick.failure:
             for replica in self._followers:
+                if tick.failure == TICK_TOO_LONG and not replica.session.is_gone:
+                    self._output.overflow_count += 1
                 self._disconnect(replica, tick.failure)
             logger.warning("All replicas need a new snapshot: %s", tick.failure)
             self._stop()

@@ -354,6 +354,17 @@ async def test_a_replica_that_does_not_read_is_disconnected(
     )
 
 
+async def test_replicas_that_one_long_write_disconnects_are_counted(
+    server: SimulatedServer, autojump_clock: MockClock
+) -> None:
+    client = connect(server)
+    await client.ask(request("CONFIG", "SET", "client-output-buffer-limit", "replica 100000 0 0"))
+    for _ in range(2):
+        await attach(server, "SYNC")
+    await client.ask(request("SET", "a", "x" * 100_001))
+    assert b"client_output_buffer_limit_disconnections:2\r" in await client.ask("INFO stats")
+
+
 @pytest.mark.parametrize("sign", [request("REPLCONF", "ACK", "0"), b"\n"])
 async def test_a_silent_replica_is_disconnected_after_repl_timeout(
     server: SimulatedServer, autojump_clock: MockClock, sign: bytes
