@@ -69,6 +69,8 @@ def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
     for group, until in list(state.hand_overs.items()):
         successor = group.successor
         if until <= state.now or successor is None or _has_declined(state, group, successor):
+            if successor is not None and until <= state.now:
+                delay_hand_backs(state, successor)
             state.end_hand_over(group)
             group.in_sync_at = state.now  # serve for a while before the next attempt
         elif successor.acked >= group.last_tick and (
@@ -111,7 +113,8 @@ def _hand_back(state: NodeState) -> None:
         else:
             continue
         if links := _find_willing(state, group, _find_ready(state, group, successors)):
-            hand_over(state, group, links[0])
+            # A peer that runs a long script stays alive and in sync, but does not take over.
+            hand_over(state, group, min(links, key=lambda link: max(link.hand_back_at, now)))
 
 
 def _is_removed(state: NodeState, group: Group) -> bool:
