@@ -97,6 +97,11 @@ class Budget:
         self._pause_at = SLICE_STEPS
         self.bytes_max = RESULT_BYTES_MAX
 
+    @property
+    def steps(self) -> int:
+        """All steps that were spent so far."""
+        return self._steps
+
     def renew(self, steps_max: int) -> None:
         """Allows this many steps from now on."""
         self._steps_max = self._steps + steps_max

@@ -21,7 +21,7 @@ from meridian_resp.keyspace.on_disk import Need
 from meridian_resp.keyspace.scanning import SLICE_RECORDS, walk_in_slices
 from meridian_resp.keyspace.values import Entry
 from meridian_resp.search.arguments import Budget
-from meridian_resp.search.records import FILTERED, Content, Record, extract
+from meridian_resp.search.records import FILTERED, Content, Record, extract, left_out
 from meridian_resp.search.table import Table
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.json.value import Document
@@ -39,6 +39,8 @@ _RESTARTS_MAX: Final = 3
 #: Limit of the work for one attribute of a key. It is only reached by paths such as `$..*..*..*`.
 _STEPS_MAX: Final = 1_000_000
 _STEPS_PER_BYTE: Final = 4
+#: The work on a key counts as long after this many steps.
+_LONG_KEY_STEPS: Final = 1000
 #: If the clock goes back further, the index is built again, because expired keys may exist again.
 _CLOCK_STEP_MS_MAX: Final = 1000
 _TOO_MUCH_WORK: Final = "ERR The paths of the index need too much work for one document"
@@ -65,6 +67,8 @@ class Index:
         self.marks = self._marked_bytes = 0
         #: The key that was read and is not in the table yet, with the number of its mark.
         self._current: tuple[bytes, int] | None = None
+        #: The steps that the budget had spent when that key was read.
+        self._current_since = 0
         self._visited: bytes | None = None
         #: The latest time at which a key may have been left out because it had expired.
         self._expired_until_ms = 0
@@ -87,6 +91,12 @@ class Index:
     @property
     def has_work(self) -> bool:
         return not self.is_current(self.marks, self.database.state.now_ms)
+
+    @property
+    def is_in_long_key(self) -> bool:
+        """Whether an unfinished key may hold much memory, which `size_bytes` does not include."""
+        steps = self._budget.steps - self._current_since
+        return self._current is not None and steps > _LONG_KEY_STEPS
 
     @property
     def built_share(self) -> float:
@@ -197,15 +207,20 @@ class Index:
         content = yield from read(self.database, key, self.schema, self.schema.identifiers)
         self._unmark(key)
         self._current, budget, record = (key, mark), self._budget, None
+        self._current_since = budget.steps
         if content is not None:
             steps_max = _STEPS_MAX + _STEPS_PER_BYTE * content.size_bytes
-            record = yield from extract(self.schema, key, content, budget, steps_max)
+            try:
+                record = yield from extract(self.schema, key, content, budget, steps_max)
+            except CommandError as refusal:
+                record = left_out(self.schema, key, content, refusal.text.removeprefix("ERR "))
             if record.problem == FILTERED and not record.due_ms:
                 record = None
         budget.renew(1 << 62)
         yield from self.table.replace(key, record, budget)
-        self._current = None
-        if budget.spend(40):
+        # The other indexes have waited for a long key, and get their turns before the next one.
+        was_long, self._current, content = self.is_in_long_key, None, None
+        if budget.spend(40) or was_long:
             yield
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
@@ -97,7 +97,7 @@ class Indexes:
         self._definitions: dict[bytes, Definition] = {}
         self._open: dict[Database, dict[bytes, Index]] = {}
         #: The indexes that may have work, in the order of their turns.
-        self._busy: dict[Index, Definition] = {}
+        self._busy: OrderedDict[Index, Definition] = OrderedDict()
         #: Each open index with its definition, and its share of `size_bytes`.
         self._owners: dict[Index, Definition] = {}
         self._sizes: dict[Index, int] = {}
@@ -193,6 +193,8 @@ class Indexes:
             self._fail(largest, "OOM", "all indexes together need more than search-memory-mb")
         if not index.is_closed:
             self._busy[index] = definition
+            if index.is_in_long_key:  # otherwise all indexes would hold a long key at once
+                self._busy.move_to_end(index, last=False)
             self._schedule()
 
     # --- in the background ---

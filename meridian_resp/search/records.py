@@ -119,7 +119,7 @@ def extract(
     if steps_max:
         budget.renew(steps_max)
     if problem := (yield from _check_filter(schema, key, content, budget)):
-        return Record(key, (), content.due_ms, size + len(problem), problem=problem)
+        return left_out(schema, key, content, problem)
     score = yield from _score(schema, content, budget)
     for field in schema.fields.values():
         if steps_max:
@@ -131,7 +131,7 @@ def extract(
             cell = (yield from _cell(schema, field, found, budget)) if found else None
         except (ValueError, OverflowError, struct.error):
             problem = f"Invalid {field.type.name.lower()} value for field `{shown(field.name)}`"
-            return Record(key, (), content.due_ms, size + len(problem), problem=problem)
+            return left_out(schema, key, content, problem)
         cells.append(cell)
         if cell is not None:
             size += _cell_bytes(field, cell)
@@ -140,6 +140,12 @@ def extract(
         if budget.spend(6):
             yield
     return Record(key, tuple(cells), content.due_ms, size, length, score)
+
+
+def left_out(schema: Schema, key: bytes, content: Content, problem: str) -> Record:
+    """Returns the record of a key that is not indexed."""
+    size = _RECORD_BYTES + len(key) + 8 * len(schema.fields) + len(problem)
+    return Record(key, (), content.due_ms, size, problem=problem)
 
 
 def _check_size(key: bytes, size: int) -> None:

@@ -212,10 +212,22 @@ def with_repeated_text(text: str, kind: str) -> Searcher:
     return client
 
 
-def test_an_index_that_repeats_a_large_text_fails_before_it_takes_the_memory() -> None:
+def test_a_key_with_a_large_repeated_text_is_left_out_before_it_takes_the_memory() -> None:
     client = with_repeated_text("x" * 700_000, "TEXT")
     assert client.server.step() < 20
-    assert "needs over 256 MB" in client.keys("*")
+    assert client.keys("*") == ""
+    assert "needs over 256 MB" in str(client.ask("FT.INFO i"))
+
+
+def test_a_document_that_needs_too_much_work_leaves_the_index_usable() -> None:
+    client = Searcher()
+    client.ask("FT.CREATE i ON JSON SCHEMA $..a..a..a..a..t AS t TAG $.n AS n NUMERIC")
+    client.ask(["JSON.SET", "deep", "$", '{"a":' * 120 + "1" + "}" * 120])
+    client.ask(["JSON.SET", "plain", "$", '{"n":1}'])
+    assert client.keys("*") == "plain"
+    assert "'last indexing error key', 'deep'" in str(client.ask("FT.INFO i"))
+    client.ask(["JSON.SET", "deep", "$", '{"n":2}'])
+    assert client.keys("@n:[2 2]") == "deep"
 
 
 @pytest.mark.parametrize("kind", ["TEXT", "TAG SEPARATOR ,", "GEO"])
