@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from meridian_resp.errors import transaction_undone
-from meridian_resp.keyspace.jobs import Job, NotInMemory, Steps, finish
+from meridian_resp.keyspace.jobs import Job, JobQueue, NotInMemory, Steps, finish
 from meridian_resp.keyspace.large_collections import NoRoom
 from meridian_resp.keyspace.slices import is_long
 from meridian_resp.keyspace.value_records import is_small
@@ -56,7 +56,12 @@ def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
 
 
 def compute(
-    context: Context, arguments: list[bytes], sources: Sequence[bytes], size: int, steps: Steps[T]
+    context: Context,
+    arguments: list[bytes],
+    sources: Sequence[bytes],
+    size: int,
+    steps: Steps[T],
+    queue: JobQueue | None = None,
 ) -> T:
     """Runs `steps`, which read about `size` elements of the keys `sources`; returns the result.
 
@@ -64,7 +69,7 @@ def compute(
     """
     if not is_long(size):
         return finish(steps)
-    return _result(context, _job_name(context, arguments, sources), sources, steps, None)
+    return _result(context, _job_name(context, arguments, sources), sources, steps, None, queue)
 
 
 def long_reply(
@@ -120,6 +125,7 @@ def compute_draft(
     sources: Sequence[bytes],
     size: int,
     steps: Steps[Collection],
+    queue: JobQueue | None = None,
 ) -> tuple[Collection, int]:
     """Like `compute`, for a collection that will be stored at `key`.
 
@@ -140,7 +146,7 @@ def compute_draft(
         keyspace.check_draft(database, key, len(built))
         return built, (yield from keyspace.large.write_draft(name, database, key, built))
 
-    return _result(context, name, sources, build(), database)
+    return _result(context, name, sources, build(), database, queue)
 
 
 def draft_of(
@@ -191,6 +197,7 @@ def _result(
     sources: Sequence[bytes],
     steps: Steps[T],
     target: Database | None,
+    queue: JobQueue | None = None,
 ) -> T:
     places = [(context.database, key) for key in sources]
     log = None if target is None else target.log
@@ -199,7 +206,7 @@ def _result(
     while True:
         try:
             return context.keyspace.jobs.result(
-                name, places, steps, target=target, log=log, locks=True
+                name, places, steps, target=target, log=log, locks=True, queue=queue
             )
         except NotInMemory as missing:
             if missing.job is None or missing.job.restarts <= _RESTARTS_MAX:

@@ -14,6 +14,8 @@ per collection would take quadratic time. So after each wait, the next loads may
 slices* at once, in proportion to the jobs that have ended. A load of one slice also uses a spare
 slice, and then stays cached like the others. A long load still takes an attempt of its own.
 docs/large-collections.md has the costs.
+
+Some jobs need far more memory than their request and their keys. They pass through a `JobQueue`.
 """
 
 from __future__ import annotations
@@ -46,6 +48,8 @@ _JOBS_PER_SPARE_SLICE: Final = 16
 _SPARE_SLICES_MAX: Final = 1024
 #: Any command may use the spare slices, so they must not all go to one large collection.
 _SPARE_SLICES_PER_LOAD_MAX: Final = 16
+#: With more than one, a single slow job does not hold up its queue.
+_RUNNING_PER_QUEUE_MAX: Final = 4
 
 
 class NotInMemory(Exception):
@@ -85,6 +89,24 @@ def finish(steps: Steps[T]) -> T:
             return cast(T, stop.value)
 
 
+class JobQueue:
+    """Unfinished jobs in the order of their start. Only the first few get slices.
+
+    A command that cannot wait, as in a transaction, still runs its job at once.
+    """
+
+    def __init__(self) -> None:
+        self.jobs: dict[Job, None] = {}
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a new job would have to wait."""
+        return len(self.jobs) >= _RUNNING_PER_QUEUE_MAX
+
+    def holds_back(self, job: Job) -> bool:
+        return job not in islice(self.jobs, _RUNNING_PER_QUEUE_MAX)
+
+
 class Job:
     """Work in slices. Every command that waits for it may run the next slice.
 
@@ -98,9 +120,17 @@ class Job:
     """
 
     def __init__(
-        self, steps: Steps[object], log: GroupLog | None, locks: bool, lockers: Sequence[Job]
+        self,
+        steps: Steps[object],
+        log: GroupLog | None,
+        locks: bool,
+        lockers: Sequence[Job],
+        queue: JobQueue | None,
     ) -> None:
         self._steps = steps
+        self._queue = queue
+        if queue is not None:
+            queue.jobs[self] = None
         self.log = log
         self.locks = locks
         self.lockers = lockers
@@ -119,13 +149,21 @@ class Job:
         try:
             next(self._steps)
         except StopIteration as stop:
-            self.is_done, self.result = True, stop.value
+            self._set_done()
+            self.result = stop.value
         except (MemoryError, PartlyApplied):
             raise  # the slice may have changed data, so this tick must not be logged
         except Exception as failure:
             # The local variables of the frames may hold a million elements.
             traceback.clear_frames(failure.__traceback__)
-            self.is_done, self.failure = True, failure
+            self._set_done()
+            self.failure = failure
+
+    def _set_done(self) -> None:
+        self.is_done = True
+        if self._queue is not None:
+            del self._queue.jobs[self]
+            self._queue = None
 
     def run(self) -> Steps[None]:
         """Runs the remaining slices. Errors are raised when the command runs again."""
@@ -134,23 +172,26 @@ class Job:
             yield
 
     @property
-    def is_ahead(self) -> bool:
-        """Whether the next slice must wait for a commit.
+    def must_wait(self) -> bool:
+        """Whether the next slice must wait for a commit, or for earlier jobs in the queue.
 
-        That is the case if this job or one of `lockers` has too many uncommitted slices, or would
-        keep its log full.
+        It waits for a commit if this job or one of `lockers` has too many uncommitted slices, or
+        would keep its log full.
         """
         if self.is_done:
             return False
-        if self.log is not None:
+        if self._queue is not None and self._queue.holds_back(self):
+            return True
+        if self.log is not None and self._entries:
             # If the entries that filled the log are applied, it is the jobs that keep it full.
             keeps_full = 0 < self.log.full_index <= self.log.applied
             return keeps_full or self._entries[0] > self.log.applied
-        return any(job.is_ahead for job in self.lockers)
+        return any(job.must_wait for job in self.lockers)
 
     def cancel(self) -> None:
         self._steps.close()
-        self.is_done = self.is_stale = True
+        self._set_done()
+        self.is_stale = True
         self.result = self.failure = None
 
     def refuse(self, text: str) -> None:
@@ -165,11 +206,14 @@ class Jobs(Generic[D]):
     Attributes:
         by_name: all jobs, in the order of their first start.
         by_place: the jobs that read each key.
+        json_queue: for JSON commands, whose decoded documents take up to 45 times their size.
+        restore_queue: for RESTORE, whose payload can be highly compressed.
     """
 
     def __init__(self) -> None:
         self.by_name: dict[Hashable, Job] = {}
         self.by_place: dict[tuple[D, bytes], list[Job]] = {}
+        self.json_queue, self.restore_queue = JobQueue(), JobQueue()
         #: The keys that each job reads, and the database that it writes to.
         self._uses: dict[Job, tuple[list[tuple[D, bytes]], D | None]] = {}
         self._spare_slices = 0
@@ -187,12 +231,13 @@ class Jobs(Generic[D]):
         locks: bool = False,
         lockers: Sequence[Job] = (),
         is_load: bool = False,
+        queue: JobQueue | None = None,
     ) -> T:
         """Returns the result of the job with this name, or raises its error.
 
-        If there is no such job, a new one is created from `steps`, and its first slice runs now. A
-        job that locks its keys belongs to one command, and is removed when that command gets the
-        result.
+        If there is no such job, a new one is created from `steps`, and its first slice runs now,
+        unless its queue is full. A job that locks its keys belongs to one command, and is removed
+        when that command gets the result.
 
         Args:
             is_load: the job returns a value and writes nothing, so it may use spare slices.
@@ -205,12 +250,13 @@ class Jobs(Generic[D]):
             self._remove(name)
             raise CommandError(old.refusal)
         if job is None or job.is_stale:
-            job = Job(steps, log, locks, lockers)
+            job = Job(steps, log, locks, lockers, queue)
             if old is not None:
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
                 self._end(old)
             self._add(name, job, list(dict.fromkeys(places)), target)
-            job.step()
+            if queue is None or not queue.holds_back(job):
+                job.step()
             # A restarted job may have earlier waiters, which this command must not overtake.
             if is_load and old is None and self._spare_slices and self._run_spare_slices(job):
                 return cast(T, job.result)

@@ -212,7 +212,7 @@ class LongCommands:
     def has_work(self) -> bool:
         """Whether the next tick must run a slice or send a reply."""
         for _, work in self.slices or ():
-            if isinstance(work, Slices) or work.job is None or not work.job.is_ahead:
+            if isinstance(work, Slices) or work.job is None or not work.job.must_wait:
                 return True
         return bool(self.ended)
 
@@ -305,7 +305,7 @@ class LongCommands:
         session, job = load.session, load.job
         if job is not None and not (job.is_done or session.is_gone):
             job.turns += 1
-            if job in advanced or job.is_ahead:
+            if job in advanced or job.must_wait:
                 return True
             advanced.add(job)
         try:

@@ -166,13 +166,17 @@ def run(
     if is_large and session.owes_turn and not context.server.is_in_transaction:
         session.owes_turn = False
         raise NextTick
+    queue = context.keyspace.jobs.json_queue
     steps = start(Work(context, document_bytes, argument_bytes))
-    try:
-        next(steps)
-    except StopIteration as stop:
-        session.owes_turn |= is_large
-        return cast(T, stop.value)
-    return compute(context, arguments, list(documents), sys.maxsize, steps)
+    if not (is_large and queue.is_full):
+        try:
+            next(steps)
+        except StopIteration as stop:
+            session.owes_turn |= is_large
+            return cast(T, stop.value)
+        if queue.is_full:  # a waiting job must not keep decoded documents
+            steps = start(Work(context, document_bytes, argument_bytes))
+    return compute(context, arguments, list(documents), sys.maxsize, steps, queue)
 
 
 def read_document(context: Context, key: bytes) -> Document | None:

@@ -111,7 +111,7 @@ async def test_a_request_that_loads_on_a_stopping_leader_runs_once_after_the_res
     servers, client = cold_pair, cold_pair.connect(2)
     unread = connect_without_reading(servers) if has_client else None
     with monkeypatch.context() as patch:
-        patch.setattr(Job, "is_ahead", True)  # the load makes no progress
+        patch.setattr(Job, "must_wait", True)  # the load makes no progress
         client.send(f"SUNIONSTORE {NEW} {OLD}", f"SADD {OLD} later")
         await trio.sleep(0.1)
         async with trio.open_nursery() as nursery:

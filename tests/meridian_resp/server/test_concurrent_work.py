@@ -1,0 +1,118 @@
+"""The memory of long JSON commands, RESTORE and indexing does not grow with their number."""
+
+from __future__ import annotations
+
+import gc
+import json
+import tracemalloc
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+
+from meridian_resp.keyspace.jobs import finish
+from meridian_resp.transfer.payloads import with_footer
+from tests.harness.searching import Searcher
+
+#: Takes about 30 times its size when it is decoded.
+NESTED = json.dumps([[[[[{"n": 1}]]]]] * 300, separators=(",", ":"))
+PADDED = f'{{"n":1,"lists":{NESTED},"text":"{"x" * 70_000}"}}'
+
+
+def peak_bytes(work: Callable[[], object]) -> int:
+    gc.collect()
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def send_together(first: Searcher, commands: list[list[object]], expected: object) -> None:
+    clients = [first, *[Searcher(first.server) for _ in commands[1:]]]
+    for client, command in zip(clients, commands, strict=True):
+        client.send(command)
+    first.server.step()
+    assert [client.take() for client in clients] == [[expected]] * len(clients)
+
+
+@pytest.mark.parametrize("document", [NESTED, PADDED], ids=["small", "large"])
+def test_concurrent_json_reads(document: str) -> None:
+    client = Searcher()
+    client.ask(["JSON.SET", "k", "$", document], "JSON.GET k $..none")
+    few, many = [
+        peak_bytes(partial(send_together, client, [["JSON.GET", "k", "$..none"]] * count, "[]"))
+        for count in (6, 30)
+    ]
+    assert many < 2 * few
+
+
+def test_concurrent_restores() -> None:
+    """The payload is refused at its last byte, so that no stored value counts."""
+    client = Searcher()
+    dump = client.ask(["SADD", "set", *range(2000)], "DUMP set").encode("latin-1")
+    payload = finish(with_footer([dump[:-10], b"x"]))
+    commands = [["RESTORE", f"k{number}", 0, payload] for number in range(30)]
+    few, many = [
+        peak_bytes(partial(send_together, client, commands[:count], "ERR Bad data format"))
+        for count in (6, 30)
+    ]
+    assert many < 2 * few
+
+
+def test_commands_that_cannot_wait_pass_the_waiting_ones() -> None:
+    client = Searcher()
+    client.ask(["JSON.SET", "k", "$", PADDED], ["JSON.SET", "small", "$", "[1]"])
+    readers = [Searcher(client.server) for _ in range(12)]
+    for reader in readers:
+        reader.send("JSON.GET k $..*..none")
+    client.send("JSON.GET small $[0]", "MULTI", "JSON.GET k $.n", "EXEC")
+    for _ in range(3):
+        client.server.tick()
+    assert client.take() == ["[1]", "OK", "QUEUED", ["[1]"]]
+    assert not any(reader.take() for reader in readers)
+
+
+def test_waiting_json_writes_all_take_effect() -> None:
+    client = Searcher()
+    client.ask(*[["JSON.SET", f"k{number}", "$", PADDED] for number in range(6)])
+    writers = [Searcher(client.server) for _ in range(18)]
+    for number, writer in enumerate(writers):
+        writer.send(f"JSON.NUMINCRBY k{number % 6} $..n 1")
+    client.server.step()
+    assert client.pipeline(*[f"JSON.GET k{number} $.n" for number in range(6)]) == ["[4]"] * 6
+
+
+def test_a_killed_client_gives_up_its_place_in_the_queue() -> None:
+    client = Searcher()
+    client.ask(["JSON.SET", "k", "$", PADDED])
+    for _ in range(8):
+        Searcher(client.server).send("JSON.GET k $..*..none")
+    client.server.tick()
+    client.server.tick()
+    assert client.pipeline("CLIENT KILL TYPE normal", "JSON.GET k $.n") == [8, "[1]"]
+
+
+def test_indexes_read_a_large_document_one_after_the_other() -> None:
+    def peak_with(indexes: int) -> int:
+        client = Searcher()
+        client.ask(*[f"FT.CREATE i{n} ON JSON SCHEMA $.n AS n NUMERIC" for n in range(indexes)])
+        peak = peak_bytes(lambda: client.ask(["JSON.SET", "k", "$", PADDED]))
+        assert client.ask(f"FT.SEARCH i{indexes - 1} * NOCONTENT") == [1, "k"]
+        return peak
+
+    assert peak_with(20) < 2 * peak_with(2)
+
+
+def test_an_index_with_many_large_documents_lets_the_others_advance() -> None:
+    client = Searcher()
+    client.ask("FT.CREATE a ON JSON PREFIX 1 a SCHEMA $.n NUMERIC")
+    client.ask("FT.CREATE b ON JSON PREFIX 1 b SCHEMA $.text TAG")
+    documents = [["JSON.SET", f"a{number}", "$", PADDED] for number in range(20)]
+    client.ask("MULTI", *documents, ["JSON.SET", "b", "$", PADDED])
+    client.send("EXEC")
+    for _ in range(12):
+        client.server.tick()
+    used = client.ask("INFO memory").partition("used_memory_search_indexes:")[2].split()[0]
+    assert int(used) > 70_000  # only b stores the text
