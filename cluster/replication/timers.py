@@ -113,8 +113,16 @@ def _hand_back(state: NodeState) -> None:
         else:
             continue
         if links := _find_willing(state, group, _find_ready(state, group, successors)):
-            # A peer that runs a long script stays alive and in sync, but does not take over.
-            hand_over(state, group, min(links, key=lambda link: max(link.hand_back_at, now)))
+            hand_over(state, group, _choose_successor(links, now))
+
+
+def _choose_successor(links: list[Link], now: float) -> Link:
+    """Returns the first peer without a delay, or else the one whose last failure is the oldest.
+
+    A peer that runs a long script stays alive and in sync, but does not take over.
+    """
+    undelayed = [link for link in links if now >= link.hand_back_at]
+    return undelayed[0] if undelayed else min(links, key=lambda link: link.failed_at)
 
 
 def _is_removed(state: NodeState, group: Group) -> bool:

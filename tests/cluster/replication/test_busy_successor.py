@@ -30,3 +30,15 @@ def test_a_resigning_leader_turns_to_another_successor() -> None:
     script.processes["B"].core.resign()
     run_while_busy(script, "A", seconds=3)
     assert script.leads("C")
+
+
+def test_a_successor_that_was_busy_earlier_is_preferred_to_one_that_is_busy_now() -> None:
+    script = Script()
+    script.elect("B")
+    script.send("B", "SET", b"k", b"v")  # A lacks this entry, so it is not asked to campaign
+    run_while_busy(script, "A", seconds=22)
+    script.run_ticks(seconds=0.5)
+    assert script.leads("B")
+    script.processes["B"].core.resign()
+    run_while_busy(script, "C", seconds=1)
+    assert script.leads("A")

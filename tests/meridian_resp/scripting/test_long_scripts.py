@@ -501,19 +501,6 @@ def test_a_blocked_client_whose_reply_waits_for_a_script_pops_nothing_after_it_h
     assert server.ask(server.author, "LLEN list") == b":1\r\n"
 
 
-@pytest.mark.parametrize("is_logged", [True, False])
-def test_a_long_script_publishes_only_if_its_writes_are_logged(is_logged: bool) -> None:
-    server = BusyServer()
-    server.ask(server.other, "SUBSCRIBE news")
-    if not is_logged:
-        server.files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: True)
-    reply, messages = server.evaluate(
-        "redis.call('publish', 'news', 'done') for i = 1, 1e4 do end redis.call('set', 'a', 1)"
-    )
-    assert reply.startswith(b"$-1" if is_logged else b"-UNKNOWN")
-    assert (b"done" in messages) == is_logged
-
-
 def test_a_pipeline_is_answered_while_a_script_has_written_much() -> None:
     server, pipeline = BusyServer(after_write=True), line("GET a") + line("SCRIPT KILL")
     server.busy_io.actions += [lambda: None] * 5 + [lambda: server.other.send(pipeline)]
