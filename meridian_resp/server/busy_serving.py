@@ -5,15 +5,12 @@ listeners, executes their commands (most return BUSY, but SCRIPT KILL works), an
 immediately. Links to other nodes are not served.
 
 Writes from earlier in the tick are logged only when the tick ends. Clients whose replies may
-depend on those writes therefore wait until the script ends. So do subscribers with messages of
-this tick, because the tick may still be undone.
+depend on those writes therefore wait until the script ends.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
-
-from meridian_resp.session.replies import PublishedMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -47,10 +44,8 @@ class BusyServing:
             self._conditions.set_busy(True)
         earlier, output.dirty = output.dirty, []
         if not self._reactor.must_hold_replies:
-            others = [session for session in earlier if session is not client]
+            output.dirty = [session for session in earlier if session is not client]
             earlier = [client] if client.is_dirty else []
-            for session in others:
-                (earlier if _has_messages(session) else output.dirty).append(session)
         was_dirty, client.is_dirty = client.is_dirty, True
         self._turns.started_s = self._io.monotonic()
         # No client can write during the script. A parked one may want to send SCRIPT KILL.
@@ -88,7 +83,3 @@ class BusyServing:
     def end(self) -> None:
         """Must be called when the script has ended."""
         self._conditions.set_busy(False)
-
-
-def _has_messages(session: Session) -> bool:
-    return any(isinstance(reply, PublishedMessage) for reply in session.replies.ready)
