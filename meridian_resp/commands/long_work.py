@@ -66,6 +66,7 @@ def compute(
     """Runs `steps`, which read about `size` elements of the keys `sources`; returns the result.
 
     The steps must not use the context, which belongs to other commands between the slices.
+    With a `queue`, they may have to wait for earlier jobs.
     """
     if not is_long(size):
         return finish(steps)
@@ -125,7 +126,6 @@ def compute_draft(
     sources: Sequence[bytes],
     size: int,
     steps: Steps[Collection],
-    queue: JobQueue | None = None,
 ) -> tuple[Collection, int]:
     """Like `compute`, for a collection that will be stored at `key`.
 
@@ -146,7 +146,7 @@ def compute_draft(
         keyspace.check_draft(database, key, len(built))
         return built, (yield from keyspace.large.write_draft(name, database, key, built))
 
-    return _result(context, name, sources, build(), database, queue)
+    return _result(context, name, sources, build(), database)
 
 
 def draft_of(

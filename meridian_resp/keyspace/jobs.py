@@ -48,7 +48,7 @@ _JOBS_PER_SPARE_SLICE: Final = 16
 _SPARE_SLICES_MAX: Final = 1024
 #: Any command may use the spare slices, so they must not all go to one large collection.
 _SPARE_SLICES_PER_LOAD_MAX: Final = 16
-#: With more than one, a single slow job does not hold up its queue.
+#: A higher value takes more memory, but needs more slow jobs to hold up the queue.
 _RUNNING_PER_QUEUE_MAX: Final = 4
 
 
@@ -92,7 +92,8 @@ def finish(steps: Steps[T]) -> T:
 class JobQueue:
     """Unfinished jobs in the order of their start. Only the first few get slices.
 
-    A command that cannot wait, as in a transaction, still runs its job at once.
+    A command that cannot wait, as in a transaction, still runs its job at once. The jobs must not
+    write.
     """
 
     def __init__(self) -> None:
@@ -102,9 +103,6 @@ class JobQueue:
     def is_full(self) -> bool:
         """Whether a new job would have to wait."""
         return len(self.jobs) >= _RUNNING_PER_QUEUE_MAX
-
-    def holds_back(self, job: Job) -> bool:
-        return job not in islice(self.jobs, _RUNNING_PER_QUEUE_MAX)
 
 
 class Job:
@@ -172,6 +170,12 @@ class Job:
             yield
 
     @property
+    def is_queued(self) -> bool:
+        """Whether the job waits for earlier ones in its queue. It does not lock its keys yet."""
+        queue = self._queue
+        return queue is not None and self not in islice(queue.jobs, _RUNNING_PER_QUEUE_MAX)
+
+    @property
     def must_wait(self) -> bool:
         """Whether the next slice must wait for a commit, or for earlier jobs in the queue.
 
@@ -180,9 +184,9 @@ class Job:
         """
         if self.is_done:
             return False
-        if self._queue is not None and self._queue.holds_back(self):
+        if self.is_queued:
             return True
-        if self.log is not None and self._entries:
+        if self.log is not None:
             # If the entries that filled the log are applied, it is the jobs that keep it full.
             keeps_full = 0 < self.log.full_index <= self.log.applied
             return keeps_full or self._entries[0] > self.log.applied
@@ -207,13 +211,12 @@ class Jobs(Generic[D]):
         by_name: all jobs, in the order of their first start.
         by_place: the jobs that read each key.
         json_queue: for JSON commands, whose decoded documents take up to 45 times their size.
-        restore_queue: for RESTORE, whose payload can be highly compressed.
     """
 
     def __init__(self) -> None:
         self.by_name: dict[Hashable, Job] = {}
         self.by_place: dict[tuple[D, bytes], list[Job]] = {}
-        self.json_queue, self.restore_queue = JobQueue(), JobQueue()
+        self.json_queue = JobQueue()
         #: The keys that each job reads, and the database that it writes to.
         self._uses: dict[Job, tuple[list[tuple[D, bytes]], D | None]] = {}
         self._spare_slices = 0
@@ -255,7 +258,7 @@ class Jobs(Generic[D]):
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
                 self._end(old)
             self._add(name, job, list(dict.fromkeys(places)), target)
-            if queue is None or not queue.holds_back(job):
+            if not job.is_queued:
                 job.step()
             # A restarted job may have earlier waiters, which this command must not overtake.
             if is_load and old is None and self._spare_slices and self._run_spare_slices(job):
@@ -299,7 +302,8 @@ class Jobs(Generic[D]):
     def wait_for_locks(self, database: D, key: bytes) -> None:
         """Raises NotInMemory if a command should wait before it changes the elements of a key."""
         place = database, key
-        locking = [job for job in self.by_place.get(place, ()) if job.locks and not job.is_stale]
+        jobs = self.by_place.get(place, ())
+        locking = [job for job in jobs if job.locks and not (job.is_stale or job.is_queued)]
         if locking:
             self.result(place, (), _until_ended(locking), lockers=locking)
 

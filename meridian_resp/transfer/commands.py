@@ -98,14 +98,13 @@ def restore(context: Context, arguments: list[bytes]) -> Reply:
     context.keyspace.check_length(key)
     earlier = _earlier_restores(context, key)
     reader, draft = PayloadReader(payload, context.settings.value_size_max_bytes), 0
-    queue = context.keyspace.jobs.restore_queue
     live: Live
     if reader.is_string:
         text = compute(context, arguments, (), len(payload), reader.read_string())
         live = Entry(Kind.STRING, text, expire_at_ms) if expire_at_ms else text
     else:
         steps = reader.read_collection()
-        value, draft = compute_draft(context, arguments, key, (), len(payload), steps, queue)
+        value, draft = compute_draft(context, arguments, key, (), len(payload), steps)
         if value.kind == Kind.STREAM:
             check_creation(context)
         if value.kind == Kind.JSON:

@@ -52,6 +52,8 @@ _STEPS_PER_BYTE: Final = 4
 _ATOMIC_STEPS_MAX: Final = 100_000
 _ATOMIC_STEPS_PER_BYTE: Final = 1
 SLICE_STEPS = 1000
+#: A command runs this many slices at once before it waits for long ones.
+_SLICES_BEFORE_QUEUE: Final = 8
 #: Decoding or encoding this many bytes counts as a step.
 BYTES_PER_STEP: Final = 64
 #: Decoding and encoding this many bytes takes about 2 ms. Other clients are served between two
@@ -168,14 +170,14 @@ def run(
         raise NextTick
     queue = context.keyspace.jobs.json_queue
     steps = start(Work(context, document_bytes, argument_bytes))
-    if not (is_large and queue.is_full):
-        try:
+    try:
+        for _ in range(_SLICES_BEFORE_QUEUE if queue.is_full and not session.loads else 1):
             next(steps)
-        except StopIteration as stop:
-            session.owes_turn |= is_large
-            return cast(T, stop.value)
-        if queue.is_full:  # a waiting job must not keep decoded documents
-            steps = start(Work(context, document_bytes, argument_bytes))
+    except StopIteration as stop:
+        session.owes_turn |= is_large
+        return cast(T, stop.value)
+    if queue.is_full:  # a waiting job must not keep decoded documents
+        steps = start(Work(context, document_bytes, argument_bytes))
     return compute(context, arguments, list(documents), sys.maxsize, steps, queue)
 
 

@@ -1,4 +1,4 @@
-"""The memory of long JSON commands, RESTORE and indexing does not grow with their number."""
+"""The memory of long JSON commands and indexing does not grow with their number."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from functools import partial
 
 import pytest
 
-from meridian_resp.keyspace.jobs import finish
-from meridian_resp.transfer.payloads import with_footer
 from tests.harness.searching import Searcher
 
 #: Takes about 30 times its size when it is decoded.
@@ -48,30 +46,27 @@ def test_concurrent_json_reads(document: str) -> None:
     assert many < 2 * few
 
 
-def test_concurrent_restores() -> None:
-    """The payload is refused at its last byte, so that no stored value counts."""
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        (["JSON.GET other $.n"], "[1]"),
+        (["MULTI", "JSON.GET other $..*..none", "EXEC"], ["[]"]),
+        (["MULTI", "JSON.SET other $ 1", "EXEC"], ["OK"]),
+    ],
+    ids=["a short command", "a transaction", "a write of a key that a waiting command reads"],
+)
+def test_what_does_not_wait_for_the_queue(commands: list[str], expected: object) -> None:
     client = Searcher()
-    dump = client.ask(["SADD", "set", *range(2000)], "DUMP set").encode("latin-1")
-    payload = finish(with_footer([dump[:-10], b"x"]))
-    commands = [["RESTORE", f"k{number}", 0, payload] for number in range(30)]
-    few, many = [
-        peak_bytes(partial(send_together, client, commands[:count], "ERR Bad data format"))
-        for count in (6, 30)
-    ]
-    assert many < 2 * few
-
-
-def test_commands_that_cannot_wait_pass_the_waiting_ones() -> None:
-    client = Searcher()
-    client.ask(["JSON.SET", "k", "$", PADDED], ["JSON.SET", "small", "$", "[1]"])
-    readers = [Searcher(client.server) for _ in range(12)]
-    for reader in readers:
-        reader.send("JSON.GET k $..*..none")
-    client.send("JSON.GET small $[0]", "MULTI", "JSON.GET k $.n", "EXEC")
+    client.ask(["JSON.SET", "k", "$", PADDED], ["JSON.SET", "other", "$", PADDED])
+    readers = [Searcher(client.server) for _ in range(6)]
+    for reader, key in zip(readers, ["k"] * 5 + ["other"], strict=True):
+        reader.send(f"JSON.GET {key} $..*..*..none")
+        client.server.tick()
+    client.send(*commands)
     for _ in range(3):
         client.server.tick()
-    assert client.take() == ["[1]", "OK", "QUEUED", ["[1]"]]
-    assert not any(reader.take() for reader in readers)
+    assert client.take()[-1:] == [expected]
+    assert not any(reader.take() for reader in readers[:5])
 
 
 def test_waiting_json_writes_all_take_effect() -> None:
