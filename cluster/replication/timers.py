@@ -69,7 +69,9 @@ def _ask_successors(state: NodeState, awaited: set[Group]) -> None:
     for group, until in list(state.hand_overs.items()):
         successor = group.successor
         if until <= state.now or successor is None or _has_declined(state, group, successor):
-            if successor is not None and until <= state.now:
+            began_at = until - state.options.election_timeout_s
+            if successor is not None and until <= state.now and successor.busy_at > began_at:
+                # A successor that only has a slow disk is campaigning, and may still win.
                 delay_hand_backs(state, successor)
             state.end_hand_over(group)
             group.in_sync_at = state.now  # serve for a while before the next attempt

@@ -11,6 +11,7 @@ def run_while_busy(script: Script, busy: str, seconds: float) -> float:
     end = script.now + seconds
     while script.now < end:
         for name in others:
+            script.processes[name].core.state.links[busy].busy_at = script.clock(name)
             script.inject(busy + name)
         script.run_ticks(others, seconds=0.02)
         served.append(bool(script.leader()))
