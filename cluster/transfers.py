@@ -211,7 +211,9 @@ class Transfers:
         for transfer in (*self.sending.values(), *self.receiving.values()):
             if (transfer.peer, transfer.number) == (peer, message.transfer):
                 transfer.heard_at = trio.current_time()
-                transfer.inbox.append(message)
+                # After a long pause, repetitions must not push other messages out of the inbox.
+                if not transfer.inbox or transfer.inbox[-1] != message:
+                    transfer.inbox.append(message)
                 transfer.wakeup.ring()
                 if isinstance(message, TransferEnd):
                     transfer.scope.cancel()

@@ -21,6 +21,7 @@ from cluster.replication import copies, installs
 from cluster.replication.copies import Adopted
 from cluster.replication.messages import (
     FileData,
+    FileRequest,
     LaterTerm,
     Message,
     SnapshotOffer,
@@ -215,6 +216,28 @@ async def test_late_pieces_are_sent_once_and_lost_ones_again(
         await pair.run_to_end()
         assert pair.b.records() == pair.a.records()
         assert (pair.a.transfers.sent_bytes > pair.b.transfers.received_bytes) == are_lost
+
+
+async def test_requests_for_pieces_survive_a_long_script_of_the_sender(
+    autojump_clock: MockClock,
+) -> None:
+    """The sender then reads them together with all messages that the waiting receiver has sent."""
+    unread: list[Message] = []
+
+    def hold(message: Message) -> Message:
+        if not isinstance(message, FileRequest):
+            return message
+        unread.append(message)
+        return replace(message, file=99)  # only shows that the receiver is alive
+
+    async with running() as pair:
+        await pair.run_halfway()
+        pair.change, until = hold, trio.current_time() + 35
+        await pair.run_until(lambda: trio.current_time() > until)
+        pair.change = lambda message: message
+        pair.a.core.receive(pair.a.core.state.links["B"], unread, trio.current_time())
+        await pair.run_to_end()
+        assert trio.current_time() < until + 10
 
 
 async def test_partitions_move_at_the_allowed_speed_and_leave_no_files(
