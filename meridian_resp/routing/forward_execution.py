@@ -613,7 +613,7 @@ class ForwardExecution:
         self._retire(proxy)
 
     def cancel(self, peer: Peer, cancel: ForwardedRequest) -> None:
-        """Ends a blocking request, if it has arrived and has no reply yet."""
+        """Ends a blocking request or a waiting script, if it has arrived and has no reply yet."""
         lane = self._lanes.get((peer, cancel.client, cancel.slot))
         if lane is None:
             return

@@ -494,6 +494,7 @@ class Forwarding:
                 self._lose(request, "has stopped answering and was replaced")
             elif now - request.since >= (math.inf if is_blocked or is_here else timeout_s):
                 request.may_repeat = False
+                _cancel_script(request, peer)
                 self._lose(request, f"did not answer within {timeout_s * 1000:.0f} ms")
         self.retry_parked()
 
@@ -555,6 +556,20 @@ class Forwarding:
             waiting_bytes=sum([request.size for request in pending]),
             stopped_clients=len({one.session for one in pending if one.session.is_stopped}),
         )
+
+
+def _cancel_script(request: Request, peer: Peer) -> None:
+    """Keeps a script that has timed out from starting later.
+
+    Otherwise each retry of an endless script would need its own SCRIPT KILL. Only a client's last
+    request for a slot is cancelled, so that no later one runs without it.
+    """
+    message = request.message
+    has_script = message.kind in (Kind.COMMAND, Kind.TRANSACTION) and any(
+        command[0].lower().startswith((b"eval", b"fcall")) for command in message.commands
+    )
+    if has_script and request.session.forwarded[message.slot] is request:
+        peer.requests.append(replace(message, kind=Kind.CANCEL, commands=[], refusal=CLIENT_LEFT))
 
 
 def _is_for_copies(read: ForwardedRequest) -> bool:

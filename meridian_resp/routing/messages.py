@@ -40,7 +40,7 @@ class Kind(enum.IntEnum):
     If `count` is negative, they must also have fsynced the writes.
     """
     CANCEL = 5
-    """Ends the blocking request with the same number. It has no reply of its own."""
+    """Ends the blocking request or waiting script with the same number. It has no reply."""
     SCRIPTS = 6
     """Caches the script in `commands[0]`; without commands, empties the cache. It has no reply."""
 
@@ -75,7 +75,7 @@ class ForwardedRequest(msgspec.Struct, array_like=True, gc=False):
         level: consistency level.
         group, term: the leadership for which the request is meant.
         watched: versions that keys must still have, for a transaction.
-        refusal: set when a blocking request is cancelled: its error, or "" for a null reply.
+        refusal: set when a request is cancelled: its error, or "" for a null reply.
         user: for scripts, the name and the rules of the client's user; empty if it may do
             everything. Older nodes would ignore it, so it needs `USERS_PROTOCOL`.
     """

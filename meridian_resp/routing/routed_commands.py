@@ -433,6 +433,8 @@ class RoutedCommands:
                 )
             partitions, database = [tagged], tagged.database
         else:
+            if (slot := slot_of_pattern(command.spec, arguments)) is not None:
+                covered = [one for one in covered if slot in one.slots]
             return self._gathering.cover(session, command.spec, arguments, level, covered)
         for partition in partitions if context.script_client is None else ():
             replicas.use(session, partition, level, command.is_write)

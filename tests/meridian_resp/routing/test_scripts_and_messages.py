@@ -38,6 +38,37 @@ async def test_script_load_and_flush_reach_all_nodes(
         assert (await servers.ask(number, f"EVALSHA {DIGEST} 1 {A}")).startswith("NOSCRIPT")
 
 
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        ([request("EVAL", COUNT, 1, A)], None),
+        (["MULTI", request("EVAL", COUNT, 1, A), "EXEC"], None),
+        ([request("EVAL", COUNT, 1, A), f"SET {A} later"], "1"),
+    ],
+    ids=["alone", "in a transaction", "before another write"],
+)
+async def test_a_script_that_has_timed_out_does_not_start_later(
+    commands: list[str | bytes], expected: str | None, autojump_clock: Clock
+) -> None:
+    async with joined(4, cluster_forward_timeout_ms=300) as servers:
+        servers.held.add((4, 1))
+        assert (await servers.ask(4, *commands)).startswith("UNKNOWN")
+        servers.heal()
+        await trio.sleep(1.5)
+        assert await servers.ask(1, f"GET {{{A}}}undeclared") == expected
+
+
+async def test_keys_and_scan_with_a_hash_tag_need_only_its_partition(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4, cluster_forward_timeout_ms=300) as servers:
+        await servers.ask(4, f"SET {{{B}}}key 1", f"SET {B} 1")
+        servers.held.add((4, 1))
+        assert await servers.ask(4, f"KEYS {{{B}}}*") == [f"{{{B}}}key"]
+        assert await servers.ask(4, f"SCAN 0 MATCH {{{B}}}*") == ["0", [f"{{{B}}}key"]]
+        assert (await servers.ask(4, "KEYS *")).startswith("CLUSTERDOWN")
+
+
 async def test_evalsha_works_for_any_key_after_a_forwarded_eval(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
