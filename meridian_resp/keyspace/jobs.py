@@ -171,7 +171,7 @@ class Job:
 
     @property
     def is_queued(self) -> bool:
-        """Whether the job waits for earlier ones in its queue. It does not lock its keys yet."""
+        """Whether the job waits for earlier ones in its queue."""
         queue = self._queue
         return queue is not None and self not in islice(queue.jobs, _RUNNING_PER_QUEUE_MAX)
 
@@ -302,8 +302,12 @@ class Jobs(Generic[D]):
     def wait_for_locks(self, database: D, key: bytes) -> None:
         """Raises NotInMemory if a command should wait before it changes the elements of a key."""
         place = database, key
-        jobs = self.by_place.get(place, ())
-        locking = [job for job in jobs if job.locks and not (job.is_stale or job.is_queued)]
+        # A queued job yields to writers only once. Otherwise it would soon run without slices.
+        locking = [
+            job
+            for job in self.by_place.get(place, ())
+            if job.locks and not job.is_stale and (job.restarts or not job.is_queued)
+        ]
         if locking:
             self.result(place, (), _until_ended(locking), lockers=locking)
 

@@ -52,8 +52,8 @@ _STEPS_PER_BYTE: Final = 4
 _ATOMIC_STEPS_MAX: Final = 100_000
 _ATOMIC_STEPS_PER_BYTE: Final = 1
 SLICE_STEPS = 1000
-#: A command runs this many slices at once before it waits for long ones.
-_SLICES_BEFORE_QUEUE: Final = 8
+#: A command runs about this many steps at once before it waits for long ones.
+_STEPS_BEFORE_QUEUE: Final = 8000
 #: Decoding or encoding this many bytes counts as a step.
 BYTES_PER_STEP: Final = 64
 #: Decoding and encoding this many bytes takes about 2 ms. Other clients are served between two
@@ -83,6 +83,7 @@ class Work:
 
     Attributes:
         null: the encoded null reply for the client.
+        steps: the steps so far.
     """
 
     def __init__(self, context: Context, document_bytes: int, argument_bytes: int) -> None:
@@ -97,17 +98,17 @@ class Work:
         self._reply_bytes = 0
         self._reply_bytes_max = REPLY_BYTES_MAX + document_bytes
         self._output_bytes_max = reply_bytes_max(context)
-        self._steps = 0
+        self.steps = 0
         self._pause_at = SLICE_STEPS
 
     def spend(self, steps: int = 1) -> bool:
         """Counts steps; returns whether the caller must yield. Raises CommandError."""
-        self._steps += steps
-        if self._steps < self._pause_at:
+        self.steps += steps
+        if self.steps < self._pause_at:
             return False
-        if self._steps > self._steps_max:
+        if self.steps > self._steps_max:
             raise CommandError(TOO_MUCH_ATOMIC_WORK if self._is_atomic else TOO_MUCH_WORK)
-        self._pause_at = self._steps + SLICE_STEPS
+        self._pause_at = self.steps + SLICE_STEPS
         return True
 
     def spend_reply(self, length: int) -> bool:
@@ -169,9 +170,11 @@ def run(
         session.owes_turn = False
         raise NextTick
     queue = context.keyspace.jobs.json_queue
-    steps = start(Work(context, document_bytes, argument_bytes))
+    work = Work(context, document_bytes, argument_bytes)
+    steps = start(work)
     try:
-        for _ in range(_SLICES_BEFORE_QUEUE if queue.is_full and not session.loads else 1):
+        next(steps)
+        while queue.is_full and not session.loads and work.steps < _STEPS_BEFORE_QUEUE:
             next(steps)
     except StopIteration as stop:
         session.owes_turn |= is_large

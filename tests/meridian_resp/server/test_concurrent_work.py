@@ -10,6 +10,7 @@ from functools import partial
 
 import pytest
 
+from meridian_resp.types.json import reading
 from tests.harness.searching import Searcher
 
 #: Takes about 30 times its size when it is decoded.
@@ -35,6 +36,15 @@ def send_together(first: Searcher, commands: list[list[object]], expected: objec
     assert [client.take() for client in clients] == [[expected]] * len(clients)
 
 
+def start_long_reads(client: Searcher, keys: list[str]) -> list[Searcher]:
+    readers = [Searcher(client.server) for _ in keys]  # connecting would finish earlier reads
+    for reader, key in zip(readers, keys, strict=True):
+        reader.send(f"JSON.GET {key} $..*..*..none")
+        client.server.tick()
+    assert client.server.node.keyspace.jobs.json_queue.is_full
+    return readers
+
+
 @pytest.mark.parametrize("document", [NESTED, PADDED], ids=["small", "large"])
 def test_concurrent_json_reads(document: str) -> None:
     client = Searcher()
@@ -58,15 +68,36 @@ def test_concurrent_json_reads(document: str) -> None:
 def test_what_does_not_wait_for_the_queue(commands: list[str], expected: object) -> None:
     client = Searcher()
     client.ask(["JSON.SET", "k", "$", PADDED], ["JSON.SET", "other", "$", PADDED])
-    readers = [Searcher(client.server) for _ in range(6)]
-    for reader, key in zip(readers, ["k"] * 5 + ["other"], strict=True):
-        reader.send(f"JSON.GET {key} $..*..*..none")
-        client.server.tick()
+    readers = start_long_reads(client, ["k"] * 5 + ["other"])
     client.send(*commands)
     for _ in range(3):
         client.server.tick()
     assert client.take()[-1:] == [expected]
     assert not any(reader.take() for reader in readers[:5])
+
+
+def test_writes_do_not_make_a_waiting_read_run_without_slices() -> None:
+    client = Searcher()
+    client.ask(["JSON.SET", "k", "$", PADDED], ["JSON.SET", "other", "$", PADDED])
+    readers = start_long_reads(client, ["k"] * 4 + ["other"])
+    for _ in range(20):
+        client.send("JSON.NUMINCRBY other $.n 1")
+        client.server.tick()
+    assert not any(reader.take() for reader in readers)
+
+
+def test_a_command_on_many_documents_decodes_few_before_it_waits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    client, keys = Searcher(), [f"long{number}" for number in range(8)]
+    client.ask(*[["JSON.SET", key, "$", json.dumps(["x" * 600_000])] for key in keys])
+    client.ask(["JSON.SET", "k", "$", PADDED])
+    start_long_reads(client, ["k"] * 4)
+    decoded, root_of = list[object](), reading.root_of
+    monkeypatch.setattr(reading, "root_of", lambda one: decoded.append(one) or root_of(one))
+    client.send(["JSON.MGET", *keys, "$[1]"])
+    client.server.tick()
+    assert len(decoded) == 1
 
 
 def test_waiting_json_writes_all_take_effect() -> None:
@@ -82,11 +113,8 @@ def test_waiting_json_writes_all_take_effect() -> None:
 def test_a_killed_client_gives_up_its_place_in_the_queue() -> None:
     client = Searcher()
     client.ask(["JSON.SET", "k", "$", PADDED])
-    for _ in range(8):
-        Searcher(client.server).send("JSON.GET k $..*..none")
-    client.server.tick()
-    client.server.tick()
-    assert client.pipeline("CLIENT KILL TYPE normal", "JSON.GET k $.n") == [8, "[1]"]
+    start_long_reads(client, ["k"] * 8)
+    assert client.pipeline("CLIENT KILL TYPE normal", "JSON.GET k $..*..*..none") == [8, "[]"]
 
 
 def test_indexes_read_a_large_document_one_after_the_other() -> None:
