@@ -25,6 +25,7 @@ import trio
 from attrs import frozen
 from msgspec.structs import replace
 
+from meridian_resp.commands.consistency import split_level
 from meridian_resp.errors import CommandError
 from meridian_resp.protocol.replies import NULL_ARRAY, error
 from meridian_resp.routing.messages import (
@@ -559,14 +560,15 @@ class Forwarding:
 
 
 def _cancel_script(request: Request, peer: Peer) -> None:
-    """Keeps a script that has timed out from starting later.
+    """Asks the leader not to start a script that has timed out.
 
     Otherwise each retry of an endless script would need its own SCRIPT KILL. Only a client's last
-    request for a slot is cancelled, so that no later one runs without it.
+    request for a slot is cancelled, so that none that was already sent runs without it.
     """
     message = request.message
     has_script = message.kind in (Kind.COMMAND, Kind.TRANSACTION) and any(
-        command[0].lower().startswith((b"eval", b"fcall")) for command in message.commands
+        split_level(command)[1][0].lower().startswith((b"eval", b"fcall"))
+        for command in message.commands
     )
     if has_script and request.session.forwarded[message.slot] is request:
         peer.requests.append(replace(message, kind=Kind.CANCEL, commands=[], refusal=CLIENT_LEFT))

@@ -43,9 +43,10 @@ async def test_script_load_and_flush_reach_all_nodes(
     [
         ([request("EVAL", COUNT, 1, A)], None),
         (["MULTI", request("EVAL", COUNT, 1, A), "EXEC"], None),
+        (["MULTI", request("CONSISTENCY", "ALL", "EVAL", COUNT, 1, A), "EXEC"], None),
         ([request("EVAL", COUNT, 1, A), f"SET {A} later"], "1"),
     ],
-    ids=["alone", "in a transaction", "before another write"],
+    ids=["alone", "in a transaction", "with a level", "before another write"],
 )
 async def test_a_script_that_has_timed_out_does_not_start_later(
     commands: list[str | bytes], expected: str | None, autojump_clock: Clock
