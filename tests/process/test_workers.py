@@ -623,6 +623,7 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
         address, identifier = f"127.0.0.1:{server.port + 10}", kept.client_id()
         first, second = on_both_workers(server.client), on_both_workers(server.client)
         with server.wire(2) as direct, first as (_, polling), second as (_, planning):
+            operators = polling.client_id(), planning.client_id()
             assert polling.execute_command("MERIDIAN", "NODES")
             assert planning.config_get("auto-rebalance")
             assert ctl(["--server", address, "decommission", "worker-2", "--wait"]) == 0
@@ -635,7 +636,7 @@ def test_a_single_server_grows_and_shrinks_and_never_hides_keys(tmp_path: Path) 
 
             wait_until(has_reconnected, PATIENCE_S, "a client of worker 2 has got worker 1")
             assert direct.ask("PING") == b"+PONG"
-            assert polling.info()["meridian_worker"] == planning.info()["meridian_worker"] == 2
+            assert (polling.client_id(), planning.client_id()) == operators  # INFO would race
         assert kept.client_id() == identifier
         server.check_keys()
         server.check_keys()
