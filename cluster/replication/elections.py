@@ -222,7 +222,7 @@ def delay_hand_backs(state: NodeState, link: Link) -> None:
 
     Its disk or link is probably slow. Each attempt stops writes for seconds, so the delay grows.
     """
-    link.failed_at = state.now
+    link.too_slow_at = state.now
     if state.now >= link.hand_back_at:
         is_repeated = state.now < link.hand_back_at + _PROBATION_S
         delay_s = link.hand_back_delay_s if is_repeated else 0

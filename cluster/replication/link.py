@@ -32,8 +32,8 @@ class Link:
     hand_back_at: float = float("-inf")
     """Until then the peer gets no leaderships back. It was too slow to take or keep one."""
     hand_back_delay_s: float = 0.0
-    failed_at: float = float("-inf")
-    """When it was last too slow."""
+    too_slow_at: float = float("-inf")
+    """When the peer was last too slow to take or keep a leadership."""
 
     receiving_at: float = float("-inf")
     """When bytes of an incomplete message last arrived."""

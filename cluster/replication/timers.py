@@ -124,7 +124,7 @@ def _choose_successor(links: list[Link], now: float) -> Link:
     A peer that runs a long script stays alive and in sync, but does not take over.
     """
     undelayed = [link for link in links if now >= link.hand_back_at]
-    return undelayed[0] if undelayed else min(links, key=lambda link: link.failed_at)
+    return undelayed[0] if undelayed else min(links, key=lambda link: link.too_slow_at)
 
 
 def _is_removed(state: NodeState, group: Group) -> bool:

@@ -91,29 +91,24 @@ class Budget:
     """Counts steps and memory. It tells loops when to yield, and ends work that is too long."""
 
     def __init__(self, steps_max: int, refusal: str) -> None:
-        self._steps = self._held_bytes = 0
+        self.steps = self._held_bytes = 0
         self._steps_max = steps_max
         self._refusal = refusal
         self._pause_at = SLICE_STEPS
         self.bytes_max = RESULT_BYTES_MAX
 
-    @property
-    def steps(self) -> int:
-        """All steps that were spent so far."""
-        return self._steps
-
     def renew(self, steps_max: int) -> None:
         """Allows this many steps from now on."""
-        self._steps_max = self._steps + steps_max
+        self._steps_max = self.steps + steps_max
 
     def spend(self, steps: int = 1) -> bool:
         """Counts steps; returns whether the caller must yield. Raises CommandError."""
-        self._steps += steps
-        if self._steps < self._pause_at:
+        self.steps += steps
+        if self.steps < self._pause_at:
             return False
-        if self._steps > self._steps_max:
+        if self.steps > self._steps_max:
             raise CommandError(self._refusal)
-        self._pause_at = self._steps + SLICE_STEPS
+        self._pause_at = self.steps + SLICE_STEPS
         return True
 
     def hold(self, size_bytes: int) -> None:
