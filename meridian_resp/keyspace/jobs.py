@@ -302,7 +302,8 @@ class Jobs(Generic[D]):
     def wait_for_locks(self, database: D, key: bytes) -> None:
         """Raises NotInMemory if a command should wait before it changes the elements of a key."""
         place = database, key
-        # A queued job yields to writers only once. Otherwise it would soon run without slices.
+        # A queued job locks its keys only after a restart. Without that lock, writers would
+        # restart it until it runs without slices.
         locking = [
             job
             for job in self.by_place.get(place, ())

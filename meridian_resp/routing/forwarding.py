@@ -562,8 +562,8 @@ class Forwarding:
 def _cancel_script(request: Request, peer: Peer) -> None:
     """Asks the leader not to start a script that has timed out.
 
-    Otherwise each retry of an endless script would need its own SCRIPT KILL. Only a client's last
-    request for a slot is cancelled, so that none that was already sent runs without it.
+    Otherwise each retry of an endless script would need its own SCRIPT KILL. The script is not
+    cancelled if the client has a later request for the slot, which may depend on it.
     """
     message = request.message
     has_script = message.kind in (Kind.COMMAND, Kind.TRANSACTION) and any(

@@ -40,7 +40,10 @@ class Kind(enum.IntEnum):
     If `count` is negative, they must also have fsynced the writes.
     """
     CANCEL = 5
-    """Ends the blocking request or script with the same number. It has no reply of its own."""
+    """Ends the blocking request or waiting script with the same number.
+
+    The cancellation has no reply of its own.
+    """
     SCRIPTS = 6
     """Caches the script in `commands[0]`; without commands, empties the cache. It has no reply."""
 

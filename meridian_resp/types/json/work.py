@@ -52,7 +52,7 @@ _STEPS_PER_BYTE: Final = 4
 _ATOMIC_STEPS_MAX: Final = 100_000
 _ATOMIC_STEPS_PER_BYTE: Final = 1
 SLICE_STEPS = 1000
-#: A command runs about this many steps at once before it waits for long ones.
+#: If the queue is full, a command runs about this many steps at once before it joins the queue.
 _STEPS_BEFORE_QUEUE: Final = 8000
 #: Decoding or encoding this many bytes counts as a step.
 BYTES_PER_STEP: Final = 64
