@@ -130,6 +130,7 @@ class ReplicationStatus:
         connected: the other nodes that answer on a data connection.
         ahead: partitions led here whose log has a split that the map lacks.
         stalled: partitions whose leader does not serve, because it cannot commit.
+        busy: the nodes that send keepalives, as during a long script or command.
     """
 
     partitions: int
@@ -138,6 +139,7 @@ class ReplicationStatus:
     connected: tuple[NodeId, ...]
     ahead: tuple[int, ...] = ()
     stalled: tuple[int, ...] = ()
+    busy: tuple[NodeId, ...] = ()
 
     @property
     def unavailable(self) -> tuple[int, ...]:

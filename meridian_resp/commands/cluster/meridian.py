@@ -89,7 +89,9 @@ def meridian(context: Context, arguments: list[bytes]) -> Reply:
 def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN CLUSTER-STATUS."""
     throttle_mb = context.settings.transfer_throughput_mb
-    return _with_reports(context, lambda port: status_document(port, throttle_mb))
+    return _with_reports(
+        context, lambda port: status_document(port, throttle_mb, context.server.replication())
+    )
 
 
 @command(

@@ -24,7 +24,7 @@ from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue
 
 if TYPE_CHECKING:
     from cluster.membership.events import MemberView
-    from meridian_resp.session.cluster_port import ClusterPort
+    from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus
 
 
 #: Phi is rounded to this many decimals. For a healthy node, it can have hundreds of zeros after
@@ -66,7 +66,9 @@ class Loads:
             self.holds.update({*state.voters, *state.remote})
 
 
-def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
+def status_document(
+    port: ClusterPort, throttle_mb: int, replication: ReplicationStatus | None
+) -> JsonObject:
     """Returns a summary of the cluster and its problems, the most important first."""
     cluster_map = port.map()
     views = port.members()
@@ -86,6 +88,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         }
     overview = overview_of(port, cluster_map)
     partitions = cluster_map.partitions.values()
+    busy = () if replication is None else replication.busy
     owned = sum(len(partition.slots) for partition in partitions)
     document |= {
         "cluster": cluster_map.cluster,
@@ -99,7 +102,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         "pinned_partitions": sum(partition.is_pinned for partition in partitions),
         "unserved": overview.unserved(),
         "degraded": overview.degraded(),
-        "troubles": [*_troubles(port, cluster_map, overview), *_log_troubles(port)],
+        "troubles": [*_troubles(port, cluster_map, overview, busy), *_log_troubles(port)],
         "keys": sum(state.keys for state in overview.partitions),
         "size_bytes": sum(state.size_bytes for state in overview.partitions),
         "moves": plain(overview.moves(throttle_mb << 20)),
@@ -131,14 +134,24 @@ def troubles(port: ClusterPort) -> Iterable[str]:
     return _troubles(port, cluster_map, Overview(cluster_map, _live(port.members())))
 
 
-def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) -> Iterable[str]:
+def _troubles(
+    port: ClusterPort, cluster_map: ClusterMap, overview: Overview, busy: Collection[NodeId] = ()
+) -> Iterable[str]:
+    """A busy node answers no gossip, so membership reports it as dead. It must not be removed."""
+    live = _live(port.members())
+    for node in sorted((cluster_map.members.keys() - live).intersection(busy)):
+        member = cluster_map.members[node]
+        yield (
+            f"node {member.label} is busy with a long script or command. Do not remove it. If it "
+            f"answers BUSY on port {member.client_port}, send SCRIPT KILL or FUNCTION KILL there"
+        )
+    live.update(busy)
     yield from overview.unserved()
-    if lost_majority := _lost_majority(port):
+    if lost_majority := _lost_majority(port, busy):
         yield lost_majority
     yield from overview.degraded()
     yield from overview.disk_troubles()
     status = {view.node: view.status for view in port.members()}
-    live = _live(port.members())
     # A partition without a majority cannot move, so its nodes cannot be decommissioned.
     stuck = {
         node
@@ -200,7 +213,7 @@ def _names(cluster_map: ClusterMap) -> JsonObject:
     return {node: member.name for node, member in cluster_map.members.items()}
 
 
-def _lost_majority(port: ClusterPort) -> str:
+def _lost_majority(port: ClusterPort, busy: Collection[NodeId] = ()) -> str:
     """Returns a warning if the metadata log has too few live voters, as far as this node knows."""
     voters = port.metadata().voters
     dead = {view.node for view in port.members() if not view.status.is_live}
@@ -210,7 +223,7 @@ def _lost_majority(port: ClusterPort) -> str:
     elif cluster_map is not None:
         # This node may list former voters, which were drained and then switched off.
         dead = {node for node in dead.intersection(voters) if _is_needed(cluster_map, node)}
-    lost = sorted(dead.intersection(voters))
+    lost = sorted(dead.intersection(voters).difference(busy))
     if not voters or 2 * len(lost) < len(voters):
         return ""
     return (
