@@ -430,10 +430,23 @@ async def test_sort_may_store_more_than_a_transaction_until_the_promotion() -> N
     assert replica.ask(command).startswith(b"-ERR SORT would store more")
 
 
+async def test_the_effects_of_one_large_read_of_a_group_may_exceed_the_transaction_limit() -> None:
+    replica, ids = await with_old_data(), range(1, 9001)
+    assert replica.ask("CONFIG SET transaction-size-max-bytes 1mb") == b"+OK\r\n"
+    await replica.apply(*[f"XADD s {n}-0 f v" for n in ids], "XGROUP CREATE s g 0")
+    claims = [f"XCLAIM s g c 0 {n}-0 TIME 1 RETRYCOUNT 1 FORCE JUSTID LASTID {n}-0" for n in ids]
+    await replica.apply("MULTI", *claims, "EXEC")
+    assert replica.ask("XPENDING s g").startswith(b"*4\r\n:9000\r\n")
+    assert replica.ask("REPLICAOF NO ONE") == b"+OK\r\n"
+    script = request("EVAL", "return redis.call('set', 'k', ('v'):rep(1048500))", 0)
+    assert b"transaction-size-max-bytes" in replica.ask(script)
+
+
 async def test_a_transaction_above_the_limit_is_not_applied_in_part() -> None:
     replica = await with_old_data()
     assert replica.ask("CONFIG SET transaction-size-max-bytes 2mb") == b"+OK\r\n"
-    old, writes = replica.state(), [request("SET", key, "v" * 1_000_000) for key in "kabc"]
+    old = replica.state()
+    writes = [request("SET", "k", "v" * 1_000_000), *[f"COPY k {key}" for key in "abcd"]]
     with pytest.raises(CannotApply, match="transaction-size-max-bytes") as caught:
         await replica.apply("MULTI", *writes, "EXEC")
     assert not caught.value.is_storage  # so the link asks for a snapshot, and does not retry
