@@ -554,15 +554,19 @@ class ForwardExecution:
             proxy.peer.replies.append(answer)
 
     def report_running(self, now: float) -> None:
-        """Sends `RUNNING` for long and queued requests, so that their senders keep waiting."""
-        if now < self._report_at or self._context.keyspace.state.is_paused:
+        """Sends `RUNNING` for long and queued requests, so that their senders keep waiting.
+
+        A request that CLIENT PAUSE has kept from starting times out, and so do those behind it.
+        """
+        if now < self._report_at:
             return
+        is_paused = self._context.keyspace.state.is_paused
         self._report_at = now + self._context.settings.cluster_forward_timeout_ms / 1000 / 4
         for (peer, _, _), lane in self._lanes.items():
-            if lane.running is not None:
-                if lane.running.is_blocked:
+            if (proxy := lane.running) is not None:
+                if proxy.is_blocked or (is_paused and not (proxy.is_busy or proxy.loads)):
                     continue
-                _report(peer, [lane.running.request])
+                _report(peer, [proxy.request])
             _report(peer, [request for request, _ in lane.requests])
         for peer, requests in self.received.items():
             _report(peer, requests)

@@ -224,14 +224,15 @@ async def test_a_blocked_command_outlasts_any_number_of_leaders(
     assert await client.replies(1) == [[[OLD, [["1-1", ["a", "b"]]]]]]
 
 
-async def test_a_long_command_survives_two_changes_of_leader(
-    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+async def add_slow_set(
+    servers: JoinedServers, clock: MockClock, monkeypatch: pytest.MonkeyPatch, seconds: float
 ) -> None:
-    load, until = slices.read_elements, trio.current_time() + 17
+    """Creates the set OLD. No load of it ends within `seconds` of this call."""
+    load, until = slices.read_elements, trio.current_time() + seconds
 
     def load_slowly(*arguments: Any) -> Steps[Collection]:
         while trio.current_time() < until:
-            autojump_clock.jump(0.003)
+            clock.jump(0.003)
             yield
         return (yield from load(*arguments))
 
@@ -239,6 +240,24 @@ async def test_a_long_command_survives_two_changes_of_leader(
     await trio.sleep(1)
     servers[1].node.keyspace.state.find_database(0, OLD.encode()).drop_cache()
     monkeypatch.setattr(slices, "read_elements", load_slowly)
+
+
+async def test_a_long_read_outlasts_the_timeout_while_its_leader_pauses_writes(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with joined(4, cluster_forward_timeout_ms=500) as servers:
+        await add_slow_set(servers, autojump_clock, monkeypatch, 3)
+        await servers.ask(1, "CLIENT PAUSE 60000 WRITE")
+        members, count = await servers.connect(4).pipeline(f"SMEMBERS {OLD}", f"SCARD {OLD}")
+        assert (sorted(members), count) == (NAMES, len(NAMES))
+        with trio.fail_after(1):
+            assert (await servers.ask(4, f"SADD {OLD} new")).startswith("UNKNOWN")
+
+
+async def test_a_long_command_survives_two_changes_of_leader(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await add_slow_set(servers, autojump_clock, monkeypatch, 17)
     client = servers.connect(4)
     client.send(f"SMEMBERS {OLD}")
     await trio.sleep(0.1)
