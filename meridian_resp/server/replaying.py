@@ -23,7 +23,7 @@ from meridian_resp.commands.transactions import prepare_keys
 from meridian_resp.errors import CommandError, wrong_arguments
 from meridian_resp.keyspace.jobs import NotInMemory, Steps, finish
 from meridian_resp.keyspace.staging import Staging
-from meridian_resp.keyspace.values import OVERHEAD_BYTES, Entry
+from meridian_resp.keyspace.values import Entry
 from meridian_resp.server.faults import report_fault
 from meridian_resp.session.outcomes import Later, Slices, WaitForKeys, run_to_end
 from meridian_resp.session.registry import WRITING, Flag
@@ -57,7 +57,8 @@ _EPOCH_MS: Final = 0
 _POLL_S: Final = 0.02
 #: After this many loads for one command, the next one runs without serving clients in between.
 _LOADS_MAX: Final = 8
-#: The highest value of `transaction-size-max-bytes`.
+#: Replaces `transaction-size-max-bytes`, and is its highest value. A primary also sends the
+#: effects of one command as a transaction, and that option does not limit them.
 _TRANSACTION_BYTES_MAX: Final = 1 << 30
 #: Besides writes, a primary may send only these. It must not be able to run CONFIG SET here.
 _HARMLESS: Final = frozenset({"select", "ping", "pfcount", "script|load", "script|flush"})
@@ -198,25 +199,19 @@ class Replaying:
                 yield
 
     def _transaction(self, commands: list[list[bytes]]) -> None:
-        """Applies MULTI ... EXEC. The limit of transactions is raised by the size of the commands.
-
-        They are in memory already. A primary also uses MULTI for the effects of one command, such
-        as XREADGROUP, which that limit does not restrict.
-        """
         context, keyspace = self._context, self._keyspace
-        received = sum([sum(map(len, words)) + len(words) * OVERHEAD_BYTES for words in commands])
         context.enter(self._session)
         prepare_keys(context, [(self._find(command).spec, command) for command in commands])
         keyspace.begin_transaction()
         context.server.is_in_transaction = True
         bytes_max = keyspace.transaction_bytes_max
-        keyspace.transaction_bytes_max = min(bytes_max + received, _TRANSACTION_BYTES_MAX)
+        keyspace.transaction_bytes_max = _TRANSACTION_BYTES_MAX
         try:
             for command in commands:
                 while (missing := self._try(partial(self._call, command))) is not None:
                     finish(missing.load)
                 if keyspace.limit_transaction():
-                    raise CannotApply("a transaction exceeds transaction-size-max-bytes")
+                    raise CannotApply(f"a transaction writes over {_TRANSACTION_BYTES_MAX} bytes")
         finally:
             context.server.is_in_transaction = False
             keyspace.end_transaction()
