@@ -308,6 +308,7 @@ def hincrbyfloat(context: Context, arguments: list[bytes]) -> Reply:
     if total is None or total.is_infinite:
         raise CommandError("ERR increment would produce NaN or Infinity")
     result = total.format()
+    check_value(context, result)
     _keep_expiry(context, key, current, {field: result})
     return bulk(result)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from meridian_resp.commands.arguments import integer_argument
+from meridian_resp.commands.arguments import check_value, integer_argument
 from meridian_resp.commands.declarations import KEY, READ_AND_UPDATE, integer
 from meridian_resp.commands.reading import string_with_expiry
 from meridian_resp.errors import NOT_FLOAT, NOT_INTEGER, OVERFLOW, CommandError
@@ -100,5 +100,6 @@ def incrbyfloat(context: Context, arguments: list[bytes]) -> Reply:
     if total is None or total.is_infinite:
         raise CommandError("ERR increment would produce NaN or Infinity")
     result = total.format()
+    check_value(context, result)
     context.effects.put_string(context.database, arguments[1], result, expire_at_ms)
     return bulk(result)

@@ -228,6 +228,16 @@ def test_values_beyond_the_limit(form: str) -> None:
     assert runner.run("GET k") == bulk(b"1234")
 
 
+@pytest.mark.parametrize("form", ["INCRBYFLOAT k {}", "HINCRBYFLOAT k field {}"])
+def test_a_sum_beyond_the_limit_of_values_is_refused(form: str) -> None:
+    settings = Settings()
+    settings.value_size_max_bytes = 4
+    runner = CommandRunner(settings=settings)
+    assert runner.run(form.format("1e3")) == bulk(b"1000")
+    assert runner.run(form.format("9e3")).startswith(b"-ERR value is too long: 5 bytes")
+    assert runner.run(form.format("1")) == bulk(b"1001")
+
+
 WORDS = [b"NX", b"XX", b"GET", b"KEEPTTL", b"PERSIST", b"EX", b"PX", b"EXAT", b"PXAT", b"7"]
 TIMES = {b"EX", b"PX", b"EXAT", b"PXAT"}
 
