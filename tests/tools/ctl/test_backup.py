@@ -20,6 +20,7 @@ import msgspec
 import pytest
 import redis
 
+from cluster.slots import SlotSet
 from meridian_resp.routing.routing import CLUSTER_DOWN
 from storage.errors import CorruptionError
 from storage.keys import element_key, metadata_key, slot_of
@@ -51,7 +52,7 @@ from tools.ctl.backup.files import (
     read_manifest,
     write_manifest,
 )
-from tools.ctl.backup.restoring import check
+from tools.ctl.backup.restoring import check, check_fit, select_parts
 from tools.ctl.output import Failure
 from tools.ctl.progress import Pace
 from tools.ctl.transfer.server import Server, as_bytes
@@ -395,6 +396,41 @@ def test_a_backup_that_does_not_fit_is_refused_as_a_whole(
     assert ctl(target, "restore", tmp_path / "b") == 1
     assert advice in capsys.readouterr().err
     assert not target.dbsize()
+
+
+def test_functions_and_indexes_that_exceed_the_limit_of_a_cluster_are_refused_at_first(
+    target: redis.Redis,
+) -> None:
+    manifest = msgspec.structs.replace(
+        read_manifest(str(GOLDEN)), libraries={"a": bytes(1 << 20)}, indexes={"i": b"x"}
+    )
+    with Connection(Address(port=port_of(target)), timeout_s=60) as connection:
+        server = Server(connection, Pace())
+        check_fit(manifest, server)
+        server.is_cluster, server.database_count = True, 16
+        with pytest.raises(Failure, match="add --slots 0-16383"):
+            check_fit(manifest, server)
+        check_fit(select_parts(manifest, SlotSet(ALL_SLOTS)), server)
+
+
+def test_a_long_key_is_restored_with_few_elements_per_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key, repeat, sent = "k" * 60_000, Server.repeat, list[Request]()
+
+    def record(server: Server, requests: Sequence[Request]) -> list[Answer | ErrorReply]:
+        sent.extend(requests)
+        return repeat(server, requests)
+
+    with running(tmp_path / "data", "--key-size-max-bytes", "1mb") as server:
+        client = client_of(server.port)
+        client.sadd(key, *[f"member {number:0100}" for number in range(50)])
+        assert ctl(client, "backup", tmp_path / "b") == 0
+        client.flushall()
+        monkeypatch.setattr(Server, "repeat", record)
+        assert ctl(client, "restore", tmp_path / "b") == 0
+        assert client.scard(key) == 50
+    assert max(map(len, sent)) < 20
 
 
 def test_a_failed_backup_leaves_nothing_and_overwrites_nothing(

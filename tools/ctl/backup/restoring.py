@@ -11,6 +11,7 @@ from typing import Final
 
 import attrs
 
+from cluster.metadata.libraries import CODE_BYTES_MAX
 from cluster.slots import SlotSet
 from meridian_resp.search.definitions import decode_stored
 from storage.errors import CorruptionError
@@ -77,7 +78,7 @@ def select_parts(manifest: Manifest, slots: SlotSet) -> Manifest:
 
 
 def check_fit(manifest: Manifest, server: Server) -> None:
-    """Raises Failure if the server would refuse some of the keys."""
+    """Raises Failure if the server would refuse some of the keys, libraries or indexes."""
     counts = [part.counts for part in manifest.parts]
     used = [number for one in counts for number, keys in enumerate(one.keys) if keys]
     if used and max(used) >= server.database_count:
@@ -89,6 +90,12 @@ def check_fit(manifest: Manifest, server: Server) -> None:
         raise Failure(
             f"the backup has a record of {length} bytes; raise proto-max-bulk-len and"
             " client-query-buffer-limit"
+        )
+    length = sum(map(len, [*manifest.libraries.values(), *manifest.indexes.values()]))
+    if server.is_cluster and length > CODE_BYTES_MAX:
+        raise Failure(
+            f"the backup has {length} bytes of functions and index definitions, but a cluster"
+            f" holds at most {CODE_BYTES_MAX}. To restore only the keys, add --slots 0-16383"
         )
 
 
@@ -199,7 +206,8 @@ class Restoring:
             self._queue(key, b"RESTORE-ELEMENTS")
             key.draft = key.draft or self._flush()[key.database]
         key.elements += suffix, payload
-        key.size_bytes += _ELEMENT_BYTES + len(suffix) + len(payload)
+        # The server stores the key with each element.
+        key.size_bytes += _ELEMENT_BYTES + len(key.name) + len(suffix) + len(payload)
 
     def _end_key(self, key: _Key) -> None:
         if key.draft:
