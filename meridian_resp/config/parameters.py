@@ -164,7 +164,7 @@ class Parameters(StorageParameters):
     value_size_max_bytes: int = memory(
         "value-size-max-bytes", _MEGABYTE, 1, Section.LIMITS,
         "Largest string, and largest element of a collection. Commands that would create a"
-        " larger one are refused.",
+        " larger one are refused. It does not limit the names of hash fields.",
         maximum=_REDIS_VALUE_BYTES_MAX, redis_default=_REDIS_VALUE_BYTES_MAX,
     )
     transaction_size_max_bytes: int = memory(
