@@ -16,6 +16,7 @@ import pytest
 import redis
 
 from compat_tests.ports import free_port
+from meridian_resp.transfer.psync import LinkError
 from tests.harness.cluster_processes import cluster_of, wait_until
 from tests.harness.server_process import PATIENCE_S, running
 from tests.tools.answering_server import answering_server
@@ -199,6 +200,50 @@ def test_an_export_waits_for_a_long_script(command: str, tmp_path: Path) -> None
             list(export(Server(connection, Pace(sleep=kill_script)), file := io.BytesIO()))
     assert scripts
     assert b"exported" in file.getvalue()
+
+
+def test_a_full_disk_is_a_passing_error_only_in_a_cluster(single: redis.Redis) -> None:
+    slept: list[float] = []
+    script = "return redis.call('incr', 'tries') > 2 or {err = 'MISCONF no space'}"
+    with Connection(Address(port=port_of(single))) as connection:
+        server = Server(connection, Pace(sleep=slept.append, clock=lambda: sum(slept)))
+        with pytest.raises(ErrorReply, match="MISCONF"):
+            server.call("EVAL", script, 0)
+        server.is_cluster = True
+        assert (server.call("EVAL", script, 0), len(slept)) == (1, 1)
+
+
+def follow_transaction(port: int, *commands: Request) -> list[str]:
+    """Lets an import apply a transaction from a fake Redis; returns what it prints."""
+    data = b"".join([encode_request(*one) for one in [("MULTI",), *commands, ("EXEC",)]])
+    pieces = iter([data])
+
+    def take(_: float) -> bytes:
+        if piece := next(pieces, None):
+            return piece
+        raise LinkError("Redis has closed the connection")
+
+    stream: Any = SimpleNamespace(
+        offset=0, applied=0, received=0, acknowledge=lambda _: None, take=take
+    )
+    with Connection(Address(port=port)) as connection:
+        server = Server(connection, Pace())
+        following = Following(server, stream, stream, Import(server, io.BytesIO()))
+        return [line.text for line in following.run(lambda: False)]
+
+
+def test_an_import_follows_a_transaction_above_the_limit(tmp_path: Path) -> None:
+    with (
+        running(tmp_path, "--transaction-size-max-bytes", "1mb") as server,
+        client_of(server.port) as client,
+    ):
+        lines = follow_transaction(server.port, *[("SADD", "s", n) for n in range(10_000)])
+        assert "are applied command by command" in lines[0]
+        assert client.scard("s") == 10_000
+        assert "note" not in "".join(follow_transaction(server.port, ("SREM", "s", 1)))
+        assert b"cmdstat_exec:calls=1," in client.info("commandstats")
+        with pytest.raises(Failure, match="a transaction of Redis writes more than 1048576 bytes"):
+            follow_transaction(server.port, ("SUNIONSTORE", "copy", "s"))
 
 
 def test_an_import_is_not_idle_while_redis_is_quiet(single: redis.Redis) -> None:

@@ -12,6 +12,8 @@ from typing import Final
 
 import hiredis
 
+from meridian_resp.errors import too_much_written
+from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.transfer.psync import Backlog, LinkError, Source
 from meridian_resp.transfer.received import (
@@ -33,6 +35,9 @@ from tools.ctl.transfer.source import latest_offset
 #: batch either fits into the socket's buffers, or is a single command or transaction.
 _BATCH_BYTES: Final = 64 << 10
 _WAIT_S: Final = 0.1
+_TOO_LARGE_TO_BE_ATOMIC: Final = (
+    "transactions near or above transaction-size-max-bytes are applied command by command"
+)
 #: Redis sends these even if no program writes. It deletes expired keys with DEL or UNLINK.
 _WITHOUT_WRITERS: Final = frozenset(
     b"PING REPLCONF SELECT MULTI EXEC DEL UNLINK PUBLISH SPUBLISH PFCOUNT".split()
@@ -57,6 +62,7 @@ class Following:
     def __init__(self, server: Server, source: Source, backlog: Backlog, snapshot: Import) -> None:
         self._keeps_empty_documents = not snapshot.is_redis_8
         self._server = server
+        self._transaction_bytes_max = server.transaction_bytes_max()
         self._source = source
         self._backlog = backlog
         self._reader = CommandReader(source.offset)
@@ -68,7 +74,7 @@ class Following:
         self._missing_database = None if self._has_database(database) else database
         self._batch = [] if self._missing_database else [[b"SELECT", database]]
         self._count = 0
-        self._omissions: set[str] = set()
+        self._notes: set[str] = set()
         self.interruption = ""
 
     def run(self, must_stop: Callable[[], bool]) -> Iterator[Line]:
@@ -138,9 +144,15 @@ class Following:
     def _feed(self, data: bytes) -> Iterator[Line]:
         for unit in self._reader.feed(data):
             unit.commands, omissions = drop_unsupported(unit.commands)
-            for omission in sorted(omissions - self._omissions):
-                self._omissions.add(omission)
-                note = f"{omission} are not imported"
+            notes = {f"{omission} are not imported" for omission in omissions}
+            # In a cluster, the keys of a transaction would need the same slot.
+            unit.is_transaction &= not self._server.is_cluster
+            # Redis also uses MULTI for the effects of one command, such as XREADGROUP or SPOP.
+            if unit.is_transaction and _weigh(unit.commands) > self._transaction_bytes_max:
+                unit.is_transaction = False
+                notes.add(_TOO_LARGE_TO_BE_ATOMIC)
+            for note in sorted(notes - self._notes):
+                self._notes.add(note)
                 yield Line(f"note: {note}", {"event": "note", "text": note})
             self._add(unit)
         self._flush()
@@ -148,8 +160,7 @@ class Following:
     def _add(self, unit: Unit) -> None:
         whole = [*map(self._translate, unit.commands)]
         self._count += sum([command[0] not in (b"PING", b"SELECT") for command in whole])
-        # In a cluster, the keys of a transaction would need the same slot.
-        if unit.is_transaction and not self._server.is_cluster:
+        if unit.is_transaction:
             whole = [[b"MULTI"], *whole, [b"EXEC"]]
         if unit.end - self._backlog.applied > _BATCH_BYTES:
             self._flush()
@@ -185,8 +196,25 @@ class Following:
                 results = list(zip(batch[first:at], answer, strict=True))
             for sent, result in results:
                 if isinstance(result, (ErrorReply, hiredis.ReplyError)):
-                    raise Failure(f"the server answered {_shown(sent)} with: {result}")
+                    raise self._failure(sent, str(result))
         self._backlog.acknowledge(self._complete)
+
+    def _failure(self, command: list[bytes], error: str) -> Failure:
+        # All commands of the same tick get this error, so it does not show which one is the cause.
+        if error == too_much_written(self._transaction_bytes_max):
+            return Failure(
+                f"a transaction of Redis writes more than {self._transaction_bytes_max} bytes on"
+                " the server. Raise its option transaction-size-max-bytes"
+            )
+        return Failure(f"the server answered {_shown(command)} with: {error}")
+
+
+def _weigh(commands: list[list[bytes]]) -> int:
+    """Estimates the bytes that commands write, as if each argument were an element of its key."""
+    return sum([
+        sum(map(len, words)) + len(words) * (OVERHEAD_BYTES + sum(map(len, words[1:2])))
+        for words in commands
+    ])  # fmt: skip
 
 
 def _shown(command: list[bytes]) -> str:

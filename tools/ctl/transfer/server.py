@@ -89,6 +89,9 @@ class Server:
     def key_bytes_max(self) -> int:
         return int(self._option("key-size-max-bytes"))
 
+    def transaction_bytes_max(self) -> int:
+        return int(self._option("transaction-size-max-bytes"))
+
     def now_ms(self) -> int:
         """Returns the Unix time on the server's clock."""
         return int((time.monotonic() + self._clock_offset_s) * 1000)
@@ -104,7 +107,7 @@ class Server:
         failed_at, is_explained = None, False
         while True:
             answers = list(self.connection.pipeline(requests))
-            failure = next(filter(is_passing, answers), None)
+            failure = next(filter(self._is_passing, answers), None)
             if not isinstance(failure, ErrorReply):
                 return answers
             failed_at = self.pace.clock() if failed_at is None else failed_at
@@ -115,6 +118,11 @@ class Server:
                 is_explained = True
                 print_remark(f"trying again for up to {RETRY_S:g} s in all: {failure}")
             self.pace.sleep(self.pace.interval_s)
+
+    def _is_passing(self, answer: Answer | ErrorReply) -> bool:
+        """In a cluster, a leader that cannot write to its log hands its partitions over."""
+        is_refused = isinstance(answer, ErrorReply) and str(answer).startswith("MISCONF")
+        return is_passing(answer) or (is_refused and self.is_cluster)
 
     def call(self, *request: bytes | str | int) -> Answer:
         """Like `repeat`, for one request. Raises ErrorReply for any error."""
