@@ -35,6 +35,7 @@ from meridian_resp.transfer.received import (
     Unit,
     deletes_inside_document,
     drop_unsupported,
+    estimate_written,
     for_replay,
 )
 from storage import StorageError
@@ -57,8 +58,7 @@ _EPOCH_MS: Final = 0
 _POLL_S: Final = 0.02
 #: After this many loads for one command, the next one runs without serving clients in between.
 _LOADS_MAX: Final = 8
-#: Replaces `transaction-size-max-bytes`, and is its highest value. A primary also sends the
-#: effects of one command as a transaction, and that option does not limit them.
+#: The highest value of `transaction-size-max-bytes`.
 _TRANSACTION_BYTES_MAX: Final = 1 << 30
 #: Besides writes, a primary may send only these. It must not be able to run CONFIG SET here.
 _HARMLESS: Final = frozenset({"select", "ping", "pfcount", "script|load", "script|flush"})
@@ -204,18 +204,21 @@ class Replaying:
         prepare_keys(context, [(self._find(command).spec, command) for command in commands])
         keyspace.begin_transaction()
         context.server.is_in_transaction = True
-        bytes_max = keyspace.transaction_bytes_max
-        keyspace.transaction_bytes_max = _TRANSACTION_BYTES_MAX
+        # The commands are in memory already, so their size is added to the limit. Without a limit,
+        # a few COPY commands could exhaust the memory, and again after each restart.
+        configured = keyspace.transaction_bytes_max
+        bytes_max = min(configured + estimate_written(commands), _TRANSACTION_BYTES_MAX)
+        keyspace.transaction_bytes_max = bytes_max
         try:
             for command in commands:
                 while (missing := self._try(partial(self._call, command))) is not None:
                     finish(missing.load)
                 if keyspace.limit_transaction():
-                    raise CannotApply(f"a transaction writes over {_TRANSACTION_BYTES_MAX} bytes")
+                    raise CannotApply("a transaction exceeds transaction-size-max-bytes")
         finally:
             context.server.is_in_transaction = False
             keyspace.end_transaction()
-            keyspace.transaction_bytes_max = bytes_max
+            keyspace.transaction_bytes_max = configured
 
     def _commands(self, commands: list[list[bytes]]) -> None:
         for command in commands:  # at most one

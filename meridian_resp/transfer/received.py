@@ -10,6 +10,7 @@ import attrs
 import msgspec
 
 from meridian_resp.commands.declarations import REPLAYED
+from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from meridian_resp.protocol.numbers import INT64_MAX, parse_int64
 from meridian_resp.protocol.request_limits import ProtocolError, RequestLimits
 from meridian_resp.protocol.strict_requests import StrictRequestParser
@@ -56,6 +57,19 @@ class Unit:
     commands: list[list[bytes]]
     is_transaction: bool
     end: int
+
+
+def estimate_written(commands: list[list[bytes]]) -> int:
+    """Returns the bytes that commands write if each argument is an element of the first one.
+
+    That covers the effects of one command, which a primary sends as a transaction, such as the
+    XCLAIMs of XREADGROUP. It does not cover commands that copy or expand data.
+    """
+    total = 0
+    for words in commands:
+        key_bytes = len(words[1]) if len(words) > 1 else 0
+        total += sum(map(len, words)) + len(words) * (key_bytes + OVERHEAD_BYTES)
+    return total
 
 
 class CommandReader:

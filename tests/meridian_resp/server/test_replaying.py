@@ -16,7 +16,6 @@ from meridian_resp.config.replica_parameters import Primary
 from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.system_records import Position
 from meridian_resp.keyspace.values import live_bytes
-from meridian_resp.server import replaying
 from meridian_resp.server.replaying import CannotApply, Replaying
 from meridian_resp.transfer.rdb import Key
 from meridian_resp.transfer.received import CommandReader, Unit
@@ -443,13 +442,12 @@ async def test_the_effects_of_one_large_read_of_a_group_may_exceed_the_transacti
     assert b"transaction-size-max-bytes" in replica.ask(script)
 
 
-async def test_a_transaction_above_the_limit_is_not_applied_in_part(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_transaction_above_the_limit_is_not_applied_in_part() -> None:
     replica = await with_old_data()
-    monkeypatch.setattr(replaying, "_TRANSACTION_BYTES_MAX", 2 << 20)
-    old, writes = replica.state(), [request("SET", key, "v" * 1_000_000) for key in "kabc"]
-    with pytest.raises(CannotApply, match="a transaction writes over") as caught:
+    assert replica.ask("CONFIG SET transaction-size-max-bytes 2mb") == b"+OK\r\n"
+    old = replica.state()
+    writes = [request("SET", "k", "v" * 1_000_000), *[f"COPY k {key}" for key in "abcd"]]
+    with pytest.raises(CannotApply, match="transaction-size-max-bytes") as caught:
         await replica.apply("MULTI", *writes, "EXEC")
     assert not caught.value.is_storage  # so the link asks for a snapshot, and does not retry
     assert replica.state() == Replica(replica.server.files.process_clone()).state() == old
