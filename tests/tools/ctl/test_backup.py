@@ -430,7 +430,7 @@ def test_a_long_key_is_restored_with_few_elements_per_command(
         monkeypatch.setattr(Server, "repeat", record)
         assert ctl(client, "restore", tmp_path / "b") == 0
         assert client.scard(key) == 50
-    assert max(map(len, sent)) < 20
+    assert max(map(len, sent)) < 50  # two arguments for each element
 
 
 def test_a_failed_backup_leaves_nothing_and_overwrites_nothing(

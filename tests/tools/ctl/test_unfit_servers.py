@@ -246,6 +246,24 @@ def test_an_import_follows_a_transaction_above_the_limit(tmp_path: Path) -> None
             follow_transaction(server.port, ("SUNIONSTORE", "copy", "s"))
 
 
+def test_an_import_reads_the_replies_of_a_large_transaction_as_it_sends_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the server may stop reading, and both wait for each other."""
+    pipeline, counts = Connection.pipeline, list[int]()
+
+    def count(it: Connection, requests: Sequence[Request]) -> Iterator[Answer | ErrorReply]:
+        counts.append(len(requests))
+        return pipeline(it, requests)
+
+    monkeypatch.setattr(Connection, "pipeline", count)
+    with running(tmp_path, "--transaction-size-max-bytes", "1mb") as server:
+        follow_transaction(server.port, *[("APPEND", "k", "v" * 100)] * 5000)
+        with server.connect() as wire:
+            assert wire.ask("STRLEN k") == b":500000"
+    assert max(counts) < 600
+
+
 def test_an_import_is_not_idle_while_redis_is_quiet(single: redis.Redis) -> None:
     quiet: Any = SimpleNamespace(
         offset=0, applied=0, received=0, acknowledge=lambda _: None, take=lambda _: b""

@@ -206,8 +206,8 @@ class Restoring:
             self._queue(key, b"RESTORE-ELEMENTS")
             key.draft = key.draft or self._flush()[key.database]
         key.elements += suffix, payload
-        # The server stores the key with each element.
-        key.size_bytes += _ELEMENT_BYTES + len(key.name) + len(suffix) + len(payload)
+        # The server stores the key with each element. These copies may take 1 MB per command.
+        key.size_bytes += _ELEMENT_BYTES + len(key.name) // 8 + len(suffix) + len(payload)
 
     def _end_key(self, key: _Key) -> None:
         if key.draft:

@@ -13,7 +13,6 @@ from typing import Final
 import hiredis
 
 from meridian_resp.errors import too_much_written
-from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from meridian_resp.protocol.numbers import parse_int64
 from meridian_resp.transfer.psync import Backlog, LinkError, Source
 from meridian_resp.transfer.received import (
@@ -22,6 +21,7 @@ from meridian_resp.transfer.received import (
     Unit,
     deletes_inside_document,
     drop_unsupported,
+    estimate_written,
     for_replay,
 )
 from tools.connection import ErrorReply
@@ -34,6 +34,8 @@ from tools.ctl.transfer.source import latest_offset
 #: Replies may be large, and a server stops reading from a client that does not read them. So a
 #: batch either fits into the socket's buffers, or is a single command or transaction.
 _BATCH_BYTES: Final = 64 << 10
+#: What RESP adds to an argument, roughly.
+_FRAMING_BYTES: Final = 8
 _WAIT_S: Final = 0.1
 _TOO_LARGE_TO_BE_ATOMIC: Final = (
     "transactions near or above transaction-size-max-bytes are applied command by command"
@@ -142,13 +144,14 @@ class Following:
         )
 
     def _feed(self, data: bytes) -> Iterator[Line]:
+        bytes_max = self._transaction_bytes_max
         for unit in self._reader.feed(data):
             unit.commands, omissions = drop_unsupported(unit.commands)
             notes = {f"{omission} are not imported" for omission in omissions}
             # In a cluster, the keys of a transaction would need the same slot.
             unit.is_transaction &= not self._server.is_cluster
             # Redis also uses MULTI for the effects of one command, such as XREADGROUP or SPOP.
-            if unit.is_transaction and _weigh(unit.commands) > self._transaction_bytes_max:
+            if unit.is_transaction and estimate_written(unit.commands) > bytes_max:
                 unit.is_transaction = False
                 notes.add(_TOO_LARGE_TO_BE_ATOMIC)
             for note in sorted(notes - self._notes):
@@ -160,12 +163,26 @@ class Following:
     def _add(self, unit: Unit) -> None:
         whole = [*map(self._translate, unit.commands)]
         self._count += sum([command[0] not in (b"PING", b"SELECT") for command in whole])
-        if unit.is_transaction:
-            whole = [[b"MULTI"], *whole, [b"EXEC"]]
-        if unit.end - self._backlog.applied > _BATCH_BYTES:
+        is_long = unit.end - self._backlog.applied > _BATCH_BYTES
+        if is_long:
             self._flush()
-        self._batch += whole
+        if unit.is_transaction:
+            self._batch += [[b"MULTI"], *whole, [b"EXEC"]]
+        elif is_long:
+            self._add_in_batches(whole)
+        else:
+            self._batch += whole
         self._complete = unit.end
+
+    def _add_in_batches(self, commands: list[list[bytes]]) -> None:
+        batch_bytes = 0
+        for command in commands:
+            length = sum(map(len, command)) + len(command) * _FRAMING_BYTES
+            batch_bytes += length
+            if batch_bytes > _BATCH_BYTES and self._batch:
+                self._flush()
+                batch_bytes = length
+            self._batch.append(command)
 
     def _translate(self, command: list[bytes]) -> list[bytes]:
         try:
@@ -207,14 +224,6 @@ class Following:
                 " the server. Raise its option transaction-size-max-bytes"
             )
         return Failure(f"the server answered {_shown(command)} with: {error}")
-
-
-def _weigh(commands: list[list[bytes]]) -> int:
-    """Estimates the bytes that commands write, as if each argument were an element of its key."""
-    return sum([
-        sum(map(len, words)) + len(words) * (OVERHEAD_BYTES + sum(map(len, words[1:2])))
-        for words in commands
-    ])  # fmt: skip
 
 
 def _shown(command: list[bytes]) -> str:
