@@ -556,7 +556,8 @@ class ForwardExecution:
     def report_running(self, now: float) -> None:
         """Sends `RUNNING` for long and queued requests, so that their senders keep waiting.
 
-        A request that CLIENT PAUSE has kept from starting times out, and so do those behind it.
+        A request that CLIENT PAUSE has held since its arrival times out, and so do those behind
+        it. One that was already loading data waits for the end of the pause.
         """
         if now < self._report_at:
             return

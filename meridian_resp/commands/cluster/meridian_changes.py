@@ -268,7 +268,7 @@ def _nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:
 
 
 def _lost_nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:
-    """Like `_nodes`, but refuses a busy node, which membership takes for dead."""
+    """Like `_nodes`, but refuses a busy node, which membership reports as dead."""
     nodes, replication = _nodes(context, words), context.server.replication()
     if replication is not None and (busy := set(nodes).intersection(replication.busy)):
         raise CommandError(

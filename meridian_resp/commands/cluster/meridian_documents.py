@@ -137,7 +137,7 @@ def troubles(port: ClusterPort) -> Iterable[str]:
 def _troubles(
     port: ClusterPort, cluster_map: ClusterMap, overview: Overview, busy: Collection[NodeId] = ()
 ) -> Iterable[str]:
-    """A busy node answers no gossip, so membership reports it as dead. It must not be removed."""
+    """Yields warnings. Membership reports the `busy` nodes as dead, but they are running."""
     live = _live(port.members())
     for node in sorted((cluster_map.members.keys() - live).intersection(busy)):
         member = cluster_map.members[node]
