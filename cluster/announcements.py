@@ -29,7 +29,8 @@ _PAUSE_MAX_S = 0.5
 class _Announcement:
     """With a `noun`, `epoch` is the newest one of the members that have confirmed.
 
-    `sharing` has the members that have named the noun in a reply.
+    `sharing` has the members that have named the noun in a reply. `busy` has those that were seen
+    in a long script. They are awaited, because they serve with their old map when it ends.
     """
 
     epoch: int
@@ -39,6 +40,7 @@ class _Announcement:
     pause_s: float = _FIRST_PAUSE_S
     confirmed: set[NodeId] = field(factory=set)
     sharing: set[NodeId] = field(factory=set)
+    busy: set[NodeId] = field(factory=set)
 
 
 class Announcements:
@@ -58,6 +60,7 @@ class Announcements:
         is_ours = reply.cluster == self._state.bootstrap.cluster
         if pending is None:
             return
+        pending.busy.update(reply.busy)
         if pending.noun in reply.unshared:
             pending.sharing.add(node)
         elif pending.noun:
@@ -73,6 +76,7 @@ class Announcements:
         for request_id, pending in list(self._pending.items()):
             if now < pending.ask_at:
                 continue
+            pending.busy.update(self._state.data.busy_peers())
             lagging = self._lagging(pending)
             if lagging and now < pending.began_at + TIMEOUT_S:
                 self._ask(request_id, lagging)
@@ -91,7 +95,7 @@ class Announcements:
         if current.epoch < pending.epoch or pending.noun in state.data.unshared():
             return [current.members[state.own_id]]
         live = {member.node for member in state.live_members()}
-        awaited = live - pending.confirmed - {state.own_id}
+        awaited = (live | pending.busy) - pending.confirmed - {state.own_id}
         if pending.noun and state.now >= pending.began_at + _SILENCE_S:
             awaited &= pending.sharing
         return [member for member in current.members.values() if member.node in awaited]

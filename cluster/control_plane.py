@@ -298,6 +298,7 @@ class ControlPlane:
             self._recovery.leaderless_ms(),
             state.log.status.last_index,
             state.data.unshared(),
+            state.data.busy_peers(),
         )
 
     def _on_datagram(self, event: events.DatagramReceived) -> None:

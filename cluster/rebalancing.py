@@ -175,7 +175,8 @@ class Rebalancing:
         return command
 
     def _plan(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
-        if swap := replacement(current, live):
+        swap = replacement(current, live)
+        if swap and swap.old not in self._state.data.busy_peers():
             text = (
                 f"Node {swap.new} replaces the dead node {swap.old}, whose name or address it has"
             )

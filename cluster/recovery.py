@@ -324,6 +324,9 @@ class Recovery:
             state.outbox.refuse(request_id, _MEMBERS_CHANGED)
             return
         replies = [reply for reply in survey.replies.values() if reply.cluster == current.cluster]
+        if error := _check_busy(survey.lost, state.data.busy_peers(), replies):
+            state.outbox.refuse(request_id, error)
+            return
         leaderless_ms = [reply.leaderless_ms for reply in replies]
         leaderless_ms.append(state.log.leaderless_ms(state.now))
         has_leader = 0 in leaderless_ms
@@ -523,6 +526,19 @@ class Recovery:
             *state.groups.records(),
         )
         state.restart(Restart(records, is_same_node=True, answers=answers))
+
+
+def _check_busy(
+    lost: tuple[NodeId, ...], known: tuple[NodeId, ...], replies: list[NodeStateReply]
+) -> str:
+    """Returns an error if this node or another one gets keepalives from a lost node."""
+    busy = set(known).union(*[reply.busy for reply in replies]).intersection(lost)
+    if not busy:
+        return ""
+    return (
+        f"ERR {min(busy)} is running, but busy with a long script or command. Send it SCRIPT KILL "
+        "or FUNCTION KILL, or stop it"
+    )
 
 
 def _check_reports(

@@ -24,8 +24,6 @@ _ELECTION_S: Final = 1.0
 _LOOK_S: Final = 2.0
 #: A leader is reported as stalled only after this time, because its first commit needs fsyncs.
 _STALL_S: Final = 3.0
-#: A node is reported as busy for this long after a keepalive, unless its connection is silent.
-_BUSY_S: Final = 3.0
 
 
 class ReplicationHealth:
@@ -78,11 +76,7 @@ class ReplicationHealth:
             connected=tuple(map(NodeId, sorted(self._connections.by_node.keys() - missing))),
             ahead=tuple(sorted(filter(self._replicas.is_ahead_of_map, self._replicas.served))),
             stalled=tuple(sorted(stalled)),
-            busy=tuple(
-                peer.node
-                for peer in self._connections.by_node.values()
-                if not peer.is_silent and now - peer.replication.busy_at < _BUSY_S
-            ),
+            busy=self._replicas.core.state.busy_peers(),
         )
 
     def log_changes(self, now: float) -> None:

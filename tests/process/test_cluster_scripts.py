@@ -46,7 +46,11 @@ def test_the_status_tells_a_busy_node_from_a_dead_one(tmp_path: Path) -> None:
             assert "is busy" in first and f"port {busy.port}, send SCRIPT KILL" in first
             assert not any("dead" in text for text in others)
             for change in ("LOSS", "ACCEPT-LOSS 1"):
-                assert b"is not lost, but busy" in asked.ask(f"MERIDIAN {change} {busy_id}")
+                assert b"is running, but busy" in asked.ask(f"MERIDIAN {change} {busy_id}")
+            killed.kill()
+            killed.start()  # a busy node accepts no connection, so only `asked` can tell
+            refusal = b"is running, but busy"
+            wait_until(lambda: refusal in killed.ask(f"MERIDIAN LOSS {busy_id}"), 60, "a refusal")
             killed.kill()
             wait_until(lambda: troubles(2), 60, "membership gives up the killed node")
             text = troubles(2)

@@ -156,7 +156,7 @@ def meridian_decommission(context: Context, arguments: list[bytes]) -> Later:
 )  # fmt: skip
 def meridian_loss(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN LOSS node ..."""
-    return ask(context, requests.ShowLoss(_lost_nodes(context, arguments[2:])))
+    return ask(context, requests.ShowLoss(_nodes(context, arguments[2:])))
 
 
 @command(
@@ -227,7 +227,7 @@ def meridian_accept_loss(context: Context, arguments: list[bytes]) -> Later:
     port, words, named = cluster_of(context), arguments[3:], SlotSet()
     if len(words) > 2 and words[0].upper() == b"EMPTY":
         words, named = words[2:], slots_argument(words[1:2])
-    nodes, current = _lost_nodes(context, words), map_of(context)
+    nodes, current = _nodes(context, words), map_of(context)
     if named and current.protocol >= FENCING_PROTOCOL:
         accepts = ask(context, AcceptLossOfSlots(nodes, epoch, named))
     else:
@@ -265,17 +265,6 @@ def _nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:
     port = cluster_of(context)
     removed = map_of(context).removed
     return tuple(dict.fromkeys(node_argument(port, word, also=removed) for word in words))
-
-
-def _lost_nodes(context: Context, words: list[bytes]) -> tuple[NodeId, ...]:
-    """Like `_nodes`, but refuses a busy node, which membership reports as dead."""
-    nodes, replication = _nodes(context, words), context.server.replication()
-    if replication is not None and (busy := set(nodes).intersection(replication.busy)):
-        raise CommandError(
-            f"ERR {min(busy)} is not lost, but busy with a long script or command. Send it "
-            "SCRIPT KILL or FUNCTION KILL, or restart it"
-        )
-    return nodes
 
 
 @command(

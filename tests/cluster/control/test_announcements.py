@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from cluster.metadata.commands import SetSetting
 from cluster.metadata.libraries import OUTDATED, command_for, libraries_of
 from cluster.options import NodeLimits
@@ -21,6 +23,20 @@ def test_all_live_members_have_an_announced_change() -> None:
     assert [libraries_of(map_of(each)) for each in live] == 6 * [LIBRARIES]
     assert OUTDATED in world.refused(live[1], command_for({}, {"b": b"code"}))
     assert "no spaces" in world.refused(live[1], SetSetting("library a", ""))
+
+
+@pytest.mark.parametrize("witness", [0, 1])
+def test_a_change_is_not_reported_as_in_use_while_a_member_is_busy(witness: int) -> None:
+    world = formed()
+    first, _, busy = world.machines
+    world.machines[witness].data.busy = (busy.state.own_id,)
+    busy.paused_until = world.network.now + 60
+    world.run_until(lambda: len(first.state.live_members()) == 2, 30.0)
+    done = world.must(first, command_for({}, LIBRARIES))
+    assert "does not use it yet" in world.refused(first, AnnounceEpoch(done.epoch))
+    world.run(busy.paused_until - world.network.now - 2)
+    world.must(first, AnnounceEpoch(done.epoch))
+    assert libraries_of(map_of(busy)) == LIBRARIES
 
 
 def test_a_live_member_with_an_unshared_index_is_named() -> None:

@@ -402,6 +402,19 @@ def test_a_new_node_with_the_name_of_a_dead_one_replaces_it(downtime_s: float) -
     assert SlotView(map_of(first)).ranges_of(new.state.own_id) == before
 
 
+def test_a_node_is_not_replaced_by_its_namesake_while_it_is_busy() -> None:
+    world = with_names("db1", "db2", "db3")
+    first, second, busy = world.machines
+    old = busy.state.own_id
+    first.data.busy = second.data.busy = (old,)
+    world.world.crash(busy, "kept")
+    world.meet(world.world.add(world.options, metadata=NodeMetadata(name="db3")))
+    world.run(60.0)
+    assert [m.state for m in map_of(first).members.values()] == [MemberState.ACTIVE] * 4
+    first.data.busy = second.data.busy = ()
+    world.run_until(lambda: old not in map_of(first).members, 200.0)
+
+
 @pytest.mark.parametrize(("names", "is_down"), [("aaa", True), ("abc", False), ("   ", True)])
 def test_a_common_name_or_that_of_a_live_node_replaces_nothing(names: str, is_down: bool) -> None:
     world = with_names(*map(str.strip, names))

@@ -139,6 +139,18 @@ def test_only_dead_members_can_be_declared_lost() -> None:
     assert node not in map_of(asked).members
 
 
+@pytest.mark.parametrize("witness", [0, 1])
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_node_that_any_member_knows_as_busy_is_not_lost(witness: int, count: int) -> None:
+    world = with_keys(5)
+    asked, nodes = world.machines[3], lose(world, world.machines[:count])
+    world.machines[3 + witness].data.busy = nodes[-1:]
+    for request in (r.ShowLoss(nodes), AcceptLoss(nodes, 99), r.AcceptOldCopies(nodes)):
+        assert f"{nodes[-1]} is running, but busy" in world.refused(asked, request)
+    world.machines[3 + witness].data.busy = ()
+    accept(world, asked, nodes)
+
+
 def test_the_loss_is_described_in_advance() -> None:
     world = with_keys(4)
     (node,) = lose(world, [world.machines[3]])
