@@ -21,6 +21,8 @@ from cluster.transport.messages import NodeStateReply, NodeStateRequest
 #: it must stay below `NodeLimits.request_timeout_s`, or the client gets a generic timeout instead.
 TIMEOUT_S = 13.0
 _SILENCE_S = 3.0
+#: A node is awaited for this long after it was last seen busy, so that it can rejoin the gossip.
+_REJOIN_S = 2.0
 _FIRST_PAUSE_S = 0.01
 _PAUSE_MAX_S = 0.5
 
@@ -29,8 +31,8 @@ _PAUSE_MAX_S = 0.5
 class _Announcement:
     """With a `noun`, `epoch` is the newest one of the members that have confirmed.
 
-    `sharing` has the members that have named the noun in a reply. `busy` has those that were seen
-    in a long script. They are awaited, because they serve with their old map when it ends.
+    `sharing` has the members that have named the noun in a reply. `busy_at` says when a member
+    was last seen in a long script. An epoch waits for it, or it would serve with the old map.
     """
 
     epoch: int
@@ -40,7 +42,11 @@ class _Announcement:
     pause_s: float = _FIRST_PAUSE_S
     confirmed: set[NodeId] = field(factory=set)
     sharing: set[NodeId] = field(factory=set)
-    busy: set[NodeId] = field(factory=set)
+    busy_at: dict[NodeId, float] = field(factory=dict)
+
+    def note_busy(self, nodes: tuple[NodeId, ...], now: float) -> None:
+        if not self.noun:
+            self.busy_at.update(dict.fromkeys(nodes, now))
 
 
 class Announcements:
@@ -60,7 +66,7 @@ class Announcements:
         is_ours = reply.cluster == self._state.bootstrap.cluster
         if pending is None:
             return
-        pending.busy.update(reply.busy)
+        pending.note_busy(reply.busy, self._state.now)
         if pending.noun in reply.unshared:
             pending.sharing.add(node)
         elif pending.noun:
@@ -76,10 +82,11 @@ class Announcements:
         for request_id, pending in list(self._pending.items()):
             if now < pending.ask_at:
                 continue
-            pending.busy.update(self._state.data.busy_peers())
+            pending.note_busy(self._state.data.busy_peers(), now)
             lagging = self._lagging(pending)
             if lagging and now < pending.began_at + TIMEOUT_S:
-                self._ask(request_id, lagging)
+                # Members that have confirmed may be the only ones that see a busy node.
+                self._ask(request_id, self._reachable(pending) if pending.busy_at else lagging)
                 pending.ask_at = now + pending.pause_s
                 pending.pause_s = min(2 * pending.pause_s, _PAUSE_MAX_S)
                 continue
@@ -94,11 +101,18 @@ class Announcements:
         assert current is not None, "the control plane ends when it loses its map"
         if current.epoch < pending.epoch or pending.noun in state.data.unshared():
             return [current.members[state.own_id]]
-        live = {member.node for member in state.live_members()}
-        awaited = (live | pending.busy) - pending.confirmed - {state.own_id}
+        awaited = {it.node for it in self._reachable(pending)} - pending.confirmed - {state.own_id}
         if pending.noun and state.now >= pending.began_at + _SILENCE_S:
             awaited &= pending.sharing
         return [member for member in current.members.values() if member.node in awaited]
+
+    def _reachable(self, pending: _Announcement) -> list[MapMember]:
+        """Returns the members that are live, or have recently been busy."""
+        state = self._state
+        assert state.map is not None
+        nodes = {member.node for member in state.live_members()}
+        nodes.update(node for node, at in pending.busy_at.items() if state.now < at + _REJOIN_S)
+        return [member for member in state.map.members.values() if member.node in nodes]
 
     def _left_out(self, pending: _Announcement) -> str:
         state = self._state

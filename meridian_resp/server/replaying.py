@@ -204,7 +204,7 @@ class Replaying:
         prepare_keys(context, [(self._find(command).spec, command) for command in commands])
         keyspace.begin_transaction()
         context.server.is_in_transaction = True
-        # The commands are in memory already, so their size is added to the limit. Without a limit,
+        # The limit grows with the commands, which are in memory already. Without a limit,
         # a few COPY commands could exhaust the memory, and again after each restart.
         configured = keyspace.transaction_bytes_max
         bytes_max = min(configured + estimate_written(commands), _TRANSACTION_BYTES_MAX)

@@ -60,7 +60,7 @@ class Unit:
 
 
 def estimate_written(commands: list[list[bytes]]) -> int:
-    """Returns the bytes that commands write if each argument is an element of the first one.
+    """Returns the bytes that commands write if each argument is an element of its key.
 
     That covers the effects of one command, which a primary sends as a transaction, such as the
     XCLAIMs of XREADGROUP. It does not cover commands that copy or expand data.

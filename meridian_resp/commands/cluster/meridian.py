@@ -137,9 +137,9 @@ def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
     async def work() -> Reply:
         plan = await context.server.compute(lambda: make_cluster_plan(cluster_map, live))
         await collect_reports(port)
-        return _json(
-            plan_document(port, cluster_map, plan, context.settings.transfer_throughput_mb)
-        )
+        throttle_mb = context.settings.transfer_throughput_mb
+        replication = context.server.replication()
+        return _json(plan_document(port, cluster_map, plan, throttle_mb, replication))
 
     return Later(work)
 

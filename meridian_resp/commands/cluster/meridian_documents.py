@@ -382,9 +382,14 @@ def map_document(port: ClusterPort, cluster_map: ClusterMap) -> JsonObject:
 
 
 def plan_document(
-    port: ClusterPort, cluster_map: ClusterMap, plan: ClusterPlan, throttle_mb: int
+    port: ClusterPort,
+    cluster_map: ClusterMap,
+    plan: ClusterPlan,
+    throttle_mb: int,
+    replication: ReplicationStatus | None,
 ) -> JsonObject:
     """Returns the moves that the status would show right after the plan is committed."""
+    busy = () if replication is None else replication.busy
     before = Loads(cluster_map, overview_of(port, cluster_map))
     planned = plan_moves(cluster_map, plan.command)
     after = overview_of(port, planned)
@@ -408,7 +413,7 @@ def plan_document(
         ],
         "names": _names(cluster_map),
         # The plan's notes suggest commands that need a majority.
-        "notes": [lost] if (lost := _lost_majority(port)) else plan.notes,
+        "notes": [lost] if (lost := _lost_majority(port, busy)) else plan.notes,
     }
 
 

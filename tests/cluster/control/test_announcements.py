@@ -39,6 +39,21 @@ def test_a_change_is_not_reported_as_in_use_while_a_member_is_busy(witness: int)
     assert libraries_of(map_of(busy)) == LIBRARIES
 
 
+def test_a_busy_member_delays_no_dump_and_no_change_after_its_death() -> None:
+    world = formed()
+    first, _, busy = world.machines
+    first.data.busy = (busy.state.own_id,)
+    world.world.crash(busy, "kept")
+    world.run_until(lambda: len(first.state.live_members()) == 2, 30.0)
+    began = world.network.now
+    world.must(first, AwaitShared("library"))
+    assert world.network.now - began < 1
+    seen = iter([first.data.busy] * 3)
+    first.data.busy_peers = lambda: next(seen, ())
+    world.must(first, AnnounceEpoch(map_of(first).epoch))
+    assert 2 < world.network.now - began < 5
+
+
 def test_a_live_member_with_an_unshared_index_is_named() -> None:
     world = formed()
     first, second, third = world.machines
