@@ -21,7 +21,7 @@ repos:
         pass_filenames: false
       - id: import-linter
         name: layers
-        entry: .venv/bin/lint-imports --config setup.cfg
+        entry: .venv/bin/lint-imports setup.cfg
         language: system
         types_or: [python, pyi]
         pass_filenames: false

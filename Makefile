@@ -1,7 +1,10 @@
 # Every task of the project. `make help` lists them.
-# The machine needs Python 3.11 or newer, git and make. Everything else is installed into .venv.
+# The machine needs Python 3.14 or newer, git and make. Everything else is installed into .venv.
 
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# The first of these that starts. The shims of pyenv ignore .python-version if PYENV_VERSION is set.
+PYTHON ?= $(shell for version in $$(cat .python-version) 3.15 3; do \
+	PYENV_VERSION=$$version python$$version -c 'import sys; print(sys.executable)' 2>/dev/null \
+	&& break; done)
 VENV := .venv
 BIN := $(VENV)/bin
 # Touched after an installation, which is repeated only if pyproject.toml is newer. `make run` needs
@@ -87,7 +90,7 @@ fuzz: $(STAMP) system-packages ## compare random commands with redis-server for 
 
 lint: $(STAMP) ## check style, formatting, types and layers
 	@failed=; \
-	for check in "ruff check ." "ruff format --check ." "mypy" "lint-imports --config setup.cfg"; do \
+	for check in "ruff check ." "ruff format --check ." "mypy" "lint-imports setup.cfg"; do \
 		printf '==> %s\n' "$$check"; \
 		$(BIN)/$$check || failed="$$failed, $$check"; \
 	done; \

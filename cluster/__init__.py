@@ -4,8 +4,6 @@ Start with `metadata.values` (the cluster map), `control_plane` (the protocols o
 I/O), `node` (their I/O) and `replication` (the logs of the partitions).
 """
 
-from __future__ import annotations
-
 from cluster.errors import ClusterError, OptionError
 
 __all__ = ["ClusterError", "OptionError"]

@@ -4,8 +4,6 @@ In the same way, it waits until they have added their own libraries or indexes t
 member that does not answer is left out like a dead one, so that it cannot prevent backups.
 """
 
-from __future__ import annotations
-
 from attrs import define, field
 
 from cluster.control_state import ControlState

@@ -12,8 +12,6 @@ coming from a member only if the sender's nonce matches the one that the map or 
 that node id.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final

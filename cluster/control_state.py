@@ -1,7 +1,5 @@
 """The cores of one node, and the state that the parts of the control plane share."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from random import Random

@@ -1,8 +1,6 @@
 """The interfaces between the control plane and the server."""
 
-from __future__ import annotations
-
-from typing import Protocol, Union, get_args
+from typing import Protocol, get_args
 
 from cluster.identity import Endpoint, NodeId
 from cluster.reports import NodeReport
@@ -14,7 +12,7 @@ from cluster.transport.messages import (
     Publications,
 )
 
-DataMessage = Union[Publications, GroupConnection, GroupMessages]
+DataMessage = Publications | GroupConnection | GroupMessages
 DATA_MESSAGES = get_args(DataMessage)
 
 

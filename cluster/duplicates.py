@@ -8,8 +8,6 @@ A copy that can reach no other node is not detected. Nor is a copy of the only m
 before the original.
 """
 
-from __future__ import annotations
-
 import logging
 
 from cluster.control_state import ControlState

@@ -5,9 +5,7 @@ Ids are 16 bytes, or text where they are keys of a mapping. The decoder checks t
 and rejects unknown fields.
 """
 
-from __future__ import annotations
-
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
@@ -17,8 +15,6 @@ from cluster.identity import ClusterId, NodeId, id_from_bytes, id_to_bytes, pars
 #: The limit for counters, terms and indexes, so that sums fit into 64 bits.
 NUMBER_MAX = 1 << 62
 Number = Annotated[int, msgspec.Meta(ge=0, le=NUMBER_MAX)]
-
-_T = TypeVar("_T")
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -40,10 +36,10 @@ def encode(value: object) -> bytes:
     return _encoder.encode(value)
 
 
-def decode(data: bytes | memoryview, kind: type[_T]) -> _T:
+def decode[T](data: bytes | memoryview, kind: type[T]) -> T:
     """Decodes a value of this type, or raises `EncodingError`."""
     try:
-        value: _T = _decoder(kind).decode(data)
+        value: T = _decoder(kind).decode(data)
     except (ValueError, RecursionError) as failure:  # msgspec raises more than `DecodeError`
         raise EncodingError(str(failure)) from failure
     return value

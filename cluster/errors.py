@@ -3,8 +3,6 @@
 An invalid message from another node raises none of them: it is dropped or answered.
 """
 
-from __future__ import annotations
-
 
 class ClusterError(Exception):
     """Base class of this package's errors."""

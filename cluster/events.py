@@ -5,11 +5,8 @@ output may be acted on at once: a core emits an output only after the state that
 on is durable.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
-from typing import Union
 
 from attrs import frozen
 
@@ -81,9 +78,15 @@ class Requested:
     request: Request
 
 
-Input = Union[
-    DatagramReceived, MessageReceived, LinkFailed, AliasFound, EndpointChanged, Saved, Requested
-]
+Input = (
+    DatagramReceived
+    | MessageReceived
+    | LinkFailed
+    | AliasFound
+    | EndpointChanged
+    | Saved
+    | Requested
+)
 
 # Outputs. Datagrams and messages may be lost.
 
@@ -138,17 +141,17 @@ class Restart:
     answers: tuple[Answered, ...] = ()
 
 
-Output = Union[
-    SendDatagram,
-    SendMessage,
-    Answered,
-    MapChanged,
-    MemberChanged,
-    MemberForgotten,
-    LogLine,
-    Stop,
-    Restart,
-]
+Output = (
+    SendDatagram
+    | SendMessage
+    | Answered
+    | MapChanged
+    | MemberChanged
+    | MemberForgotten
+    | LogLine
+    | Stop
+    | Restart
+)
 
 
 class Outbox:

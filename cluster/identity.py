@@ -6,8 +6,6 @@ incarnation counts refutations. `Precedence` orders gossip about a node by gener
 incarnation, without clocks.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address

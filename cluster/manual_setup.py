@@ -4,8 +4,6 @@ In Redis, these commands change the node's own view, so scripts send them as soo
 each other. Here they change the map, which a node gets a little later.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -11,8 +11,6 @@ The reactor reads the links. Data messages go straight to the server. Control me
 inbox until the tick has ended, so the map never changes during a tick.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -18,8 +18,6 @@ An old copy is detected only if a start of the node was recorded in the map afte
 made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Options of a cluster node."""
 
-from __future__ import annotations
-
 from attrs import field, frozen
 
 from cluster.bootstrap.options import BootstrapOptions

@@ -7,8 +7,6 @@ Two clusters can invite the same node, and only one gets it. So if one side is i
 MERIDIAN JOIN keeps asking until the other side is in it too.
 """
 
-from __future__ import annotations
-
 import logging
 
 from attrs import define, field

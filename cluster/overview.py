@@ -4,8 +4,6 @@ The map says where replicas are and where they should be. The reports of the mem
 sizes and progress. `meridian-ctl` and `/status` both show the structs of this module.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

@@ -8,8 +8,6 @@ leads.
 The leader also finishes moves of remote copies and failovers, for which it needs reports.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Mapping

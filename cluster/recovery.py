@@ -19,8 +19,6 @@ Changing the voters in place would be unsafe: a majority that returns could cont
 cluster id, terms and epochs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from functools import partial

@@ -4,8 +4,6 @@ These are the 32 digits of the UUID and eight zeros. Commands also accept the 32
 the UUID as `meridian-ctl` prints it.
 """
 
-from __future__ import annotations
-
 import re
 
 from cluster.identity import NodeId, id_from_bytes, id_to_bytes, parse_id

@@ -9,8 +9,6 @@ The majority can be wrong, if its nodes were restored from older copies. So a co
 although it can be read is saved before it is replaced (safety_copies.py).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Collects reports about the data from all live members. An idle cluster sends none."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict, replace
 
 from cluster.control_state import ControlState

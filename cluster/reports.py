@@ -1,7 +1,5 @@
 """A node's report about its data. These figures change too often for the cluster map."""
 
-from __future__ import annotations
-
 from cluster.encoding import Number, Value
 from cluster.identity import NodeId
 from cluster.slots import SlotSet

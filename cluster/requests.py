@@ -4,10 +4,7 @@ A command of the cluster map is a request by itself; it reaches the metadata log
 classes here are the other requests. Each request gets exactly one answer.
 """
 
-from __future__ import annotations
-
 from random import Random
-from typing import Union
 
 from attrs import frozen
 
@@ -37,7 +34,7 @@ class RequestRefused:
     is_unknown: bool = False
 
 
-Answer = Union[Done, RequestRefused]
+Answer = Done | RequestRefused
 
 
 class ClusterRequestRefused(ClusterError):
@@ -153,27 +150,27 @@ class ScaleSuspicions:
 
 
 #: Requests whose handling depends on whether the node is in a cluster.
-MemberRequest = Union[
-    MapCommand,
-    DelSlots,
-    FlushSlots,
-    CommitPlan,
-    AnnounceEpoch,
-    AwaitShared,
-    ShowLoss,
-    AcceptOldCopies,
-]
-Request = Union[
-    MemberRequest,
-    Meet,
-    Form,
-    Reset,
-    CollectReports,
-    ForceSync,
-    Leave,
-    SetClientPort,
-    ScaleSuspicions,
-]
+MemberRequest = (
+    MapCommand
+    | DelSlots
+    | FlushSlots
+    | CommitPlan
+    | AnnounceEpoch
+    | AwaitShared
+    | ShowLoss
+    | AcceptOldCopies
+)
+Request = (
+    MemberRequest
+    | Meet
+    | Form
+    | Reset
+    | CollectReports
+    | ForceSync
+    | Leave
+    | SetClientPort
+    | ScaleSuspicions
+)
 
 
 def new_request_id(rng: Random) -> int:

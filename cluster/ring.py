@@ -5,8 +5,6 @@ the first 64 bits of the SHA-256 of `{node}:vn{i}`. A lookup walks the ring from
 key. So a new node takes keys from all others, and no keys move between the existing nodes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator

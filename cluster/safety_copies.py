@@ -15,8 +15,6 @@ The node cannot keep such keys as a replica: a log from a discarded history coul
 So they go to a subdirectory that only the operator reads and removes (docs/cluster.md).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from glob import glob

@@ -3,8 +3,6 @@
 A set is stored as sorted ranges that neither overlap nor touch, so equal sets have equal bytes.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Iterator
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Figures of a cluster node for INFO, `/status` and `/metrics`. Counters begin at its start."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from attrs import frozen

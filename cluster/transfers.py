@@ -10,8 +10,6 @@ its leadership, or if the receiver no longer needs the copy. A complete snapshot
 for others (cluster/replication/installs.py).
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -489,7 +487,7 @@ class Transfers:
                 await self._snapshots.install(
                     chosen, install.dropped, install.remainders, self._sole_slots
                 )
-        except (StorageError, OSError):
+        except StorageError, OSError:
             for part in parts:
                 await self._remove_files(part)
             raise

@@ -6,8 +6,6 @@ newer one, and never falls. A node may send or propose something new only when i
 the version that introduced it. See "Versions" in docs/protocols/peer.md.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 from msgspec import Meta

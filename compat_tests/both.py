@@ -5,8 +5,6 @@ equal (times, orders, memory sizes); those that compare shapes only must name an
 of known differences. A failure prints the protocol, the last commands and both replies.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The commands that are compared, by group."""
 
-from __future__ import annotations
-
 CONNECTION = ("ping", "echo", "auth", "hello", "select", "quit", "reset", "client")
 STRINGS = (
     "append", "decr", "decrby", "get", "getdel", "getex", "getrange", "getset", "incr", "incrby",

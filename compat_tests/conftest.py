@@ -1,7 +1,5 @@
 """Fixtures: a pair of servers per test process, fresh connections and empty databases per test."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

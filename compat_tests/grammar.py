@@ -10,8 +10,6 @@ The rules `number`, `fraction`, `lifetime_s` and `lifetime_ms` are built in. Hyp
 here because it takes many times longer to generate a command than both servers take to run it.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ A test may compare less than the bytes only by naming an entry of this table. Th
 `docs/compatibility.md` contains it (see `render.py`), so it is written for users.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

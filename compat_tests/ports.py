@@ -4,8 +4,6 @@ A port chosen by the kernel could go to another test, or to an outgoing connecti
 server binds it or while it restarts. So each process reserves blocks below the ephemeral range.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

@@ -7,8 +7,6 @@ module reads one reply as the bytes on the wire and parses them only on demand.
 It understands RESP2 and RESP3 (https://redis.io/docs/reference/protocol-spec), pushes included.
 """
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass
 from typing import Any
@@ -273,7 +271,7 @@ class RawClient:
         self._socket.settimeout(wait_s)
         try:
             self._receive()
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             return False
         except ConnectionClosedError:
             return True

@@ -6,8 +6,6 @@ folder), and the known differences. With `--check` nothing is written and the ex
 the page is not current; a test does the same.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import json

@@ -1,7 +1,5 @@
 """Runs sequences of commands on both servers and compares the replies and the stored data."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any

@@ -12,8 +12,6 @@ Every server is ended by its own process id. Its ports come from `ports.py`, so 
 test processes can run side by side.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

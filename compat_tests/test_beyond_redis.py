@@ -3,8 +3,6 @@
 There is nothing to compare with, so what is promised is asserted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Blocking commands: order of service, timeouts and CLIENT UNBLOCK."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import TYPE_CHECKING

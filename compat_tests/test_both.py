@@ -1,7 +1,5 @@
 """The comparison itself: equal replies pass, unequal ones fail, for each way of comparing."""
 
-from __future__ import annotations
-
 import pytest
 
 from compat_tests.both import Both, is_close, shape_of

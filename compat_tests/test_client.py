@@ -1,7 +1,5 @@
 """CLIENT and its subcommands."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Nothing is compared here; what a user of these programs expects is asserted, and
 pass with redis-server in Meridian's place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """CLUSTER commands and routing: a node that owns all slots, as Redis Cluster and as Meridian."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """COMMAND and its subcommands, which cluster clients, proxies and shells use."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """PING, ECHO, AUTH, HELLO, SELECT, QUIT, RESET and the state of a connection."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

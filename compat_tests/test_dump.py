@@ -1,7 +1,5 @@
 """DUMP and RESTORE: each server reads the payloads of the other."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 from typing import TYPE_CHECKING, Any

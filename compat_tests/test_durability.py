@@ -1,7 +1,5 @@
 """Data survives a crash and a graceful stop. The server starts from a redis.conf."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator

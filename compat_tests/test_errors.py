@@ -1,7 +1,5 @@
 """Invalid arguments for every command, generated from its arity."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

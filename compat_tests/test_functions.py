@@ -1,7 +1,5 @@
 """FUNCTION, FCALL and FCALL_RO."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

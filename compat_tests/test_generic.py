@@ -1,7 +1,5 @@
 """Commands for keys of any type, except expiry and iteration."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Geo commands, with distances and coordinates equal to the last digit."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Hash commands, and generic commands on hashes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """HyperLogLogs: the same counts and strings, and errors for invalid strings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

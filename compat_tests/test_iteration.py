@@ -1,7 +1,5 @@
 """KEYS with any pattern, SCAN with its guarantees."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

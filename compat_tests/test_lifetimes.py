@@ -1,7 +1,5 @@
 """Setting and reading expiry times; passive and active expiry."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

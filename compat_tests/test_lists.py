@@ -1,7 +1,5 @@
 """List commands that do not block, and generic commands on lists."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """MIGRATE: each server moves keys to the other."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """MONITOR: the stream of commands that another connection sends."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

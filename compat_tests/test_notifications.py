@@ -1,7 +1,5 @@
 """Keyspace notifications: the same events for the same commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

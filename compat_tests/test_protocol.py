@@ -1,7 +1,5 @@
 """The protocol: inline commands, pipelines, split writes and invalid input."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import TYPE_CHECKING

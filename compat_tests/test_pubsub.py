@@ -1,7 +1,5 @@
 """Pub/sub: confirmations, messages, commands of subscribers, PUBSUB."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -4,8 +4,6 @@
 its seed; `make fuzz SEED=...` starts with that seed again.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

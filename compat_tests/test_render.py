@@ -1,7 +1,5 @@
 """Generation of docs/compatibility.md."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Typical scripts of applications: locks, rate limiters and queues."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """The same Lua scripts on both servers: values, errors, the sandbox and the libraries."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """INFO CONFIG TIME SAVE BGSAVE LASTSAVE SLOWLOG LATENCY MEMORY DEBUG SHUTDOWN."""
 
-from __future__ import annotations
-
 import re
 import time
 from functools import partial

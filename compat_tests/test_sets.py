@@ -1,7 +1,5 @@
 """Set commands, and generic commands on sets."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

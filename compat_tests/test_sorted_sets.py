@@ -1,7 +1,5 @@
 """Sorted set commands, and generic commands on sorted sets."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

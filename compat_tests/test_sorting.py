@@ -1,7 +1,5 @@
 """SORT and SORT_RO."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Streams: blocking reads, idle times, long streams, and consumer groups in payloads."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The 22 string commands, each with its options, bounds and errors."""
 
-from __future__ import annotations
-
 import itertools
 from typing import TYPE_CHECKING
 

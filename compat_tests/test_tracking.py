@@ -1,7 +1,5 @@
 """Client-side caching: the same invalidations for the same commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

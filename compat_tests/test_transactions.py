@@ -1,7 +1,5 @@
 """MULTI EXEC DISCARD WATCH UNWATCH."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

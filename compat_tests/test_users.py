@@ -1,7 +1,5 @@
 """Users: the same rules give the same replies and the same permissions as in Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

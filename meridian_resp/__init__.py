@@ -1,7 +1,5 @@
 """The Redis-compatible server: protocol, commands, keyspace, server and application."""
 
-from __future__ import annotations
-
 __version__ = "0.1.0"
 
 #: INFO and HELLO return this version, and clients choose their commands by it. Clients take 8 to

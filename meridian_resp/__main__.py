@@ -1,7 +1,5 @@
 """The `meridian` command."""
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -14,8 +14,6 @@ ends the process immediately (`server/signals.py`, `__main__.py`). SIGHUP reopen
 With `workers`, `run_workers` takes the place of `run`, and each worker is a process with `run`.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import errno

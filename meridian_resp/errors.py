@@ -4,8 +4,6 @@ A handler raises `CommandError`. Dispatch converts it to an error reply and drop
 the command. The text begins with the error code (`ERR`, `WRONGTYPE`, ...).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from storage.errors import BatchTooLargeError, StorageError, UncertainWriteError

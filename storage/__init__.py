@@ -5,8 +5,6 @@ most used names are exported here. `Engine` is loaded on first use, because work
 processes import parts of this package and must start quickly, without Trio.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from storage.errors import (

@@ -8,8 +8,6 @@ If the memtables cannot be flushed, as on a full disk, a copy of them is read wi
 is a copy of a partition's few records: under heavy writes, a flush per partition is far too slow.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final

@@ -9,8 +9,6 @@ A batch is the payload of a WAL record. Replicated partitions use log entries in
 (entry_format.py). Integers are big endian. See docs/formats/batch.md.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ every few reads, the new entries become a sorted run. Each run has more than twi
 next newer one, so there are O(log n) runs. Runs never change, so a scan does not see later writes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final

@@ -1,10 +1,8 @@
 """Blocking calls are made through an injected function: in threads, or directly in simulations."""
 
-from __future__ import annotations
-
 import logging
 import math
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -13,7 +11,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-Result = TypeVar("Result")
 
 _WARNING_INTERVAL_S: Final = 60.0
 _next_warning_s: Final = trio.lowlevel.RunVar("next_warning_s", default=-math.inf)
@@ -26,11 +23,13 @@ class NoThreadError(Exception):
 class BlockingRunner(Protocol):
     """Calls a blocking function while other tasks continue."""
 
-    async def __call__(self, function: Callable[..., Result], *arguments: object) -> Result:
+    async def __call__[Result](
+        self, function: Callable[..., Result], *arguments: object
+    ) -> Result:
         """Returns the result of the function. Cannot be cancelled while it runs."""
 
 
-async def run_in_thread(function: Callable[..., Result], *arguments: object) -> Result:
+async def run_in_thread[Result](function: Callable[..., Result], *arguments: object) -> Result:
     """Runs the function in a worker thread, or on the event loop if no thread can be started.
 
     That delays other tasks, but fsyncs go on. The function must end without help from the event
@@ -48,7 +47,7 @@ async def run_in_thread(function: Callable[..., Result], *arguments: object) -> 
     return await run_inline(function, *arguments)
 
 
-async def run_only_in_thread(
+async def run_only_in_thread[Result](
     function: Callable[..., Result],
     *arguments: object,
     abandon_on_cancel: bool = False,
@@ -80,7 +79,7 @@ async def run_only_in_thread(
     return results.pop()
 
 
-async def run_inline(function: Callable[..., Result], *arguments: object) -> Result:
+async def run_inline[Result](function: Callable[..., Result], *arguments: object) -> Result:
     """Calls the function on the event loop, as suits simulated disks, which never block."""
     await trio.lowlevel.checkpoint()
     return function(*arguments)

@@ -24,8 +24,6 @@ cache, 2026-12-17):
     mincore, then copy from the map                   3.8
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 import signal

@@ -7,8 +7,6 @@ and return `(value, offset after it)`. Malformed bytes raise `CorruptionError` w
 callers that know the name add it.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING
 

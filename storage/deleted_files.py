@@ -10,8 +10,6 @@ Writes to a deleted file succeed, so without this check only the next start woul
 After each system call, the thread waits for the GIL. So each round checks only one table.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from contextlib import suppress

@@ -4,8 +4,6 @@ Tables never change, so the copy shares them through hard links. The log is copi
 written last, and an engine refuses tables or segments without it.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
@@ -30,7 +28,7 @@ def copy_directory(store: Store, manifest: ManifestState, target: FileSystem) ->
     _remove_files(target)
     try:
         _write_files(store, manifest, target)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         with suppress(OSError):
             if not target.exists(CURRENT):
                 _remove_files(target)  # they may have filled the disk

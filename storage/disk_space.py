@@ -24,8 +24,6 @@ A disk with enough room also gets an early flush after a large deletion. Otherwi
 few writes would keep the deleted data until its memtable is full.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from contextlib import suppress

@@ -16,8 +16,6 @@ All files go through `storage.files`, all blocking calls through `run_blocking`,
 engine runs on a simulated disk.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import asynccontextmanager, contextmanager

@@ -11,8 +11,6 @@ batches (batch_format.py), which the same log may contain. Integers are big endi
 described in docs/formats/log-entries.md.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from typing import TYPE_CHECKING, NamedTuple

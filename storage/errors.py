@@ -18,8 +18,6 @@ StorageError
 The file layer raises `OSError`, which the store translates. `assert` is used for our own bugs.
 """
 
-from __future__ import annotations
-
 
 class StorageError(Exception):
     pass

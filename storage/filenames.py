@@ -11,8 +11,6 @@ Segments, tables and manifests are numbered separately. Segment numbers have no 
 at least ten digits, so names of equal length sort like numbers.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 

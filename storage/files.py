@@ -16,8 +16,6 @@ strictly:
 All methods block, and most may raise `OSError`. Trio tasks call slow ones in a thread.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 from typing import TYPE_CHECKING, Protocol, Self

@@ -14,8 +14,6 @@ terms and the later ones.
       |  in the backlog     |   waiting     |
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from itertools import islice, pairwise

@@ -17,8 +17,6 @@ The log also records when a group is created, dropped or split. Positions are re
 ascending group number, so a split is applied before any entry of the groups that it creates.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

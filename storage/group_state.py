@@ -4,8 +4,6 @@ A state is stored in the manifest, logged when a group is created, and sent with
 snapshot. States and splits are MessagePack arrays, described in docs/formats/log-entries.md.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import pairwise

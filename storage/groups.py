@@ -5,8 +5,6 @@ write-ahead log; group_logs.py describes how they survive a restart. An entry is
 append until it is applied.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

@@ -10,8 +10,6 @@ Sources must be strictly ascending. The order of the sources determines which re
 the newest; versions are not compared.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 

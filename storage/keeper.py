@@ -5,8 +5,6 @@ preallocate the next segment, which succeeds once a full disk has space again. A
 append, it tests the segment by writing zeros at the position of the failed record.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from typing import TYPE_CHECKING

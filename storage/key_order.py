@@ -4,8 +4,6 @@ The elements of each generation of a collection are sorted separately. So a scan
 sort a million elements that were just written, and neither does loading any other generation.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from itertools import islice

@@ -15,8 +15,6 @@ is thus 0 to 63 for data and 255 for system records. It selects the shard of the
 These bytes are on disk; see docs/formats/keys-and-records.md.
 """
 
-from __future__ import annotations
-
 import struct
 from binascii import crc_hqx
 from bisect import bisect_left, bisect_right

@@ -12,8 +12,6 @@ overwritten records as well. Before a memtable is sealed because of its size, th
 corrected with a sample of the records.
 """
 
-from __future__ import annotations
-
 import weakref
 from itertools import chain, islice
 from typing import TYPE_CHECKING

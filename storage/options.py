@@ -4,8 +4,6 @@
 runtime.
 """
 
-from __future__ import annotations
-
 import enum
 
 from attrs import field, frozen

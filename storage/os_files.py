@@ -10,8 +10,6 @@ and new files could overwrite those of another server. So changes of names fail 
 `sync` fails within a second.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import logging
@@ -118,7 +116,7 @@ def request_pages(data: Mapped, start: int, end: int) -> None:
         first = start - start % mmap.PAGESIZE
         try:
             data.madvise(mmap.MADV_WILLNEED, first, end - first)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # only a hint: the read that follows reports any damage
 
 
@@ -140,7 +138,7 @@ def path_exists(*parts: str) -> bool:
     """Like `os.path.exists`, but raises OSError if that is unknown, as after an I/O error."""
     try:
         os.stat(os.path.join(*parts))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 
@@ -149,7 +147,7 @@ def names_in(directory: str) -> list[str]:
     """Lists a directory, which may be missing. Raises OSError if it cannot be read."""
     try:
         return os.listdir(directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 

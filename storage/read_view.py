@@ -9,8 +9,6 @@ A lookup uses the first source that has the key: sources are ordered by age, and
 this is also the order of versions.
 """
 
-from __future__ import annotations
-
 import heapq
 from typing import TYPE_CHECKING, Protocol
 

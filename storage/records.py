@@ -13,8 +13,6 @@ The record of a key with the highest version is the newest.
 These bytes are on disk and on the wire; see docs/formats/keys-and-records.md.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from itertools import pairwise

@@ -21,8 +21,6 @@ of one directory, from being mixed. Batches of earlier builds have no ids, and r
 Nothing here works for replicated partitions, because their snapshots are not in the log.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from contextlib import closing, suppress
@@ -54,7 +52,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from storage.backups import LogPosition
-    from storage.blocking import Result
     from storage.files import FileSystem, Mapped
     from storage.read_view import Entry
 
@@ -557,7 +554,7 @@ async def _flush(target: FileSystem, last_number: int) -> None:
             manifest.append(VersionEdit())  # replaces all edits by a snapshot
 
 
-async def _run_once(function: Callable[..., Result], *arguments: object) -> Result:
+async def _run_once[Result](function: Callable[..., Result], *arguments: object) -> Result:
     """A `BlockingRunner` for an engine that must not retry, as it would on a full disk."""
     try:
         return await run_inline(function, *arguments)

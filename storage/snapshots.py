@@ -6,8 +6,6 @@ with them (`install`). The manifest does not list the files before that, so afte
 start removes them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from contextlib import asynccontextmanager, suppress
 from itertools import pairwise
@@ -435,7 +433,7 @@ class Snapshots:
                 await self._compactor.set_damaged_aside()
                 ring = self._compactor.wakeup.ring
                 await self._exchange(log.slots, snapshot.tables, newer, {}, ring, find_sole)
-        except (StorageError, OSError):
+        except StorageError, OSError:
             await self._remove_unlisted(newer)
             raise
 

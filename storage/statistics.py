@@ -1,7 +1,5 @@
 """Statistics of an engine, for INFO, metrics and the command-line tools."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping
 

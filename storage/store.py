@@ -21,8 +21,6 @@ There are two kinds:
   segment could be reserved and the current one is nearly used up, or flushes are far behind.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

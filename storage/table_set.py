@@ -13,8 +13,6 @@ File numbers are never reused, not even by the next process: a worker may outliv
 and remove its unfinished table later. So the manifest reserves numbers before they are used.
 """
 
-from __future__ import annotations
-
 import contextlib
 from itertools import groupby
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 Several rings before the next wait count as one.
 """
 
-from __future__ import annotations
-
 import trio
 
 

@@ -5,8 +5,6 @@ Hypothesis tries the same examples in each run, so that only a change makes a te
 The same holds for the order of Trio's tasks and for the salts of the storage engine.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import secrets

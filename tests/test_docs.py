@@ -3,8 +3,6 @@
 Commands in `console` blocks are not run, but their real parsers check them.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs the commands on the page of each example, on free ports, and compares their output."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

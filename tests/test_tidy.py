@@ -1,7 +1,5 @@
 """Checks the rules of docs/STYLE.md. tests/tidy/exceptions.py lists the exceptions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from graphlib import TopologicalSorter
 

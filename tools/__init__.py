@@ -2,5 +2,3 @@
 
 They use public names of the other packages. No other package imports them.
 """
-
-from __future__ import annotations

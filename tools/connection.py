@@ -4,21 +4,18 @@ It sends requests in RESP2 and waits for their replies. An error reply raises
 `ErrorReply`, any other failure `ConnectionLost`. The messages of both can be shown to users.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TypeVar, Union, cast
+from typing import cast
 
 import attrs
 import hiredis
 
-Answer = Union[bytes, int, None, list["Answer"]]
-Request = Sequence[Union[bytes, str, int]]
-_Result = TypeVar("_Result")
+type Answer = bytes | int | list[Answer] | None
+Request = Sequence[(bytes | str | int)]
 
 RECEIVE_BYTES = 1 << 16
 TIMEOUT_S = 10.0
@@ -128,7 +125,7 @@ class Connection:
             self.close()
             raise
 
-    def _wait_for(self, step: Callable[[], _Result]) -> _Result:
+    def _wait_for[Result](self, step: Callable[[], Result]) -> Result:
         """Runs a call of the socket that can be repeated after a timeout."""
         try:
             return step()

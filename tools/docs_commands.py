@@ -1,7 +1,5 @@
 """Generates docs/commands.md from the command table."""
 
-from __future__ import annotations
-
 from meridian_resp.server.command_table import build_table
 from meridian_resp.session.registry import Argument, CommandSpec, Group
 

@@ -1,7 +1,5 @@
 """Generates docs/configuration.md and meridian.example.toml from the parameter table."""
 
-from __future__ import annotations
-
 import textwrap
 
 from meridian_resp.config.parameter import Change, Parameter, Section

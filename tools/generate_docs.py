@@ -8,8 +8,6 @@ With `--check` no file is written. The program lists outdated pages, and returns
 any. A test does the same.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Makes a cluster of the nodes that a tool has started."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

@@ -13,8 +13,6 @@ On an unformed node, CLUSTER ADDSLOTS and SET-CONFIG-EPOCH change the node's dur
 becomes part of the initial cluster map.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from collections.abc import Collection, Iterable

@@ -10,8 +10,6 @@ A timeout alone would be unsafe: a voter with an entry may be part of the majori
 cluster. docs/protocols/bootstrap.md has the proof.
 """
 
-from __future__ import annotations
-
 import logging
 
 from cluster.bootstrap.proposer import Phase, Proposer

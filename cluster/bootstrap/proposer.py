@@ -6,8 +6,6 @@ The proposer saves nothing before its commit record, so an earlier crash aborts 
 (presumed abort). If two nodes propose at the same time, the one with the higher id withdraws.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ Messages and answers wait until all earlier records are durable, so they never r
 a crash could undo.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from random import Random

@@ -8,8 +8,6 @@ The checksum of a record is seeded with that of the header, so the record is inv
 file.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The replication core decides what must be saved, and waits for it. This module o
 newest record of each group, for a restart and for the next rewrite of the journal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -5,8 +5,6 @@ process never apply to this one. The file is text with a version and a checksum,
 renaming. See docs/formats/cluster-journal.md.
 """
 
-from __future__ import annotations
-
 import re
 from random import Random
 

@@ -10,8 +10,6 @@ drops the unsynced records, which the caller appends again, and the next `sync` 
 All methods block, and only one may run at a time. See docs/formats/cluster-journal.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ Each kind belongs to one core, which encodes it, restores its state from it, and
 current records when the journal is compacted.
 """
 
-from __future__ import annotations
-
 import enum
 
 from attrs import frozen

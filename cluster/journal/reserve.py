@@ -5,12 +5,10 @@ reads. The file `reserve` has no content. It is halved for a write, and then tak
 write has left, because other programs may take any space that is free.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from storage.files import FileSystem
 
@@ -20,10 +18,8 @@ RESERVE_BYTES: Final = 16 << 20
 #: Space that the reserve leaves free when it grows back, for the file system's own records.
 _SLACK_BYTES: Final = 64 << 10
 
-_Result = TypeVar("_Result")
 
-
-def with_reserve(files: FileSystem, write: Callable[[], _Result]) -> _Result:
+def with_reserve[Result](files: FileSystem, write: Callable[[], Result]) -> Result:
     """Calls `write`, and repeats it with space from the reserve while the disk is full; blocks."""
     size_before = _size(files)
     while True:

@@ -4,8 +4,6 @@ All cores of a node share this queue. Saves become durable in order, so a crash 
 them. A save stays in the queue until it is durable, which makes a failed write easy to repeat.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

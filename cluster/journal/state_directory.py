@@ -7,8 +7,6 @@ A node that gets a new id first writes the journal for that id. Renaming the ide
 switches both atomically.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from random import Random

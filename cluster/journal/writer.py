@@ -4,8 +4,6 @@ The cores send a vote or an acknowledgement only after its record is durable. So
 fails stops voting and acknowledging without any further mechanism.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -6,8 +6,6 @@ take the least often sent claims first, and among those the newest, so that old 
 a refutation.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

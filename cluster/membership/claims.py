@@ -26,8 +26,6 @@ Additions to SWIM:
   generation, the member has moved there and is forgotten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from cluster.encoding import encode

@@ -3,10 +3,6 @@
 None of them waits for the disk. Messages may be lost: the core repeats them as needed.
 """
 
-from __future__ import annotations
-
-from typing import Union
-
 from attrs import frozen
 
 from cluster.identity import ClusterId, Endpoint, Generation, NodeId, Precedence
@@ -120,15 +116,15 @@ class LeaveFinished:
     """The leave has been gossiped or has timed out. The process may exit."""
 
 
-Output = Union[
-    SendPacket,
-    SendStream,
-    MemberChanged,
-    MemberForgotten,
-    SelfRemoved,
-    IdentityConflict,
-    ForeignCluster,
-    EpochSeen,
-    JoinFailed,
-    LeaveFinished,
-]
+Output = (
+    SendPacket
+    | SendStream
+    | MemberChanged
+    | MemberForgotten
+    | SelfRemoved
+    | IdentityConflict
+    | ForeignCluster
+    | EpochSeen
+    | JoinFailed
+    | LeaveFinished
+)

@@ -13,8 +13,6 @@ find each other. A node without live peers contacts its seeds.
 A join that an operator has requested is an *invitation*. A removed node answers only invitations.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Each node derives its senders and receivers from the membership table. A heartbe
 packet, so it also carries the epoch of the sender's map.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from attrs import frozen

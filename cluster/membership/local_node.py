@@ -4,8 +4,6 @@
 protocol are in the other modules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 

@@ -13,8 +13,6 @@ A power failure may lose the last transactions (`synchronous=NORMAL`). The colum
 * `metadata`: JSON. `phi` is at most 1000, and null for a node that sends no heartbeats here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

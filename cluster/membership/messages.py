@@ -5,10 +5,7 @@ Suspect, Dead, Left, Removed) are statements about a node and spread by gossip. 
 late, twice or out of order. The Sync messages compare whole tables over the reliable link.
 """
 
-from __future__ import annotations
-
 import enum
-from typing import Union
 
 from cluster.encoding import Number, Value
 from cluster.identity import ClusterId, Counter, Endpoint, Generation, NodeId, Precedence
@@ -130,8 +127,8 @@ class SyncStates(Value, frozen=True, tag=11):
     wanted: tuple[Number, ...] = ()
 
 
-Claim = Union[Alive, Suspect, Dead, Left, Removed]
-Message = Union[Ping, IndirectPing, Ack, Nack, Heartbeat, Claim, SyncDigest, SyncStates]
+Claim = Alive | Suspect | Dead | Left | Removed
+Message = Ping | IndirectPing | Ack | Nack | Heartbeat | Claim | SyncDigest | SyncStates
 
 
 class Packet(Value, frozen=True):

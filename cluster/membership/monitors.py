@@ -5,8 +5,6 @@ sends heartbeats to its successors on a ring of ids. The choice depends only on 
 each receiver can compute which nodes must send to it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ It is part of the Alive claim and changes only with the incarnation. It must sta
 many claims share a datagram of 1400 bytes.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated
 

@@ -3,8 +3,6 @@
 The defaults are memberlist's LAN profile. They need round trips well below the probe timeout.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from cluster.errors import OptionError

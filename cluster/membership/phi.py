@@ -17,8 +17,6 @@ It affects neither routing nor membership.
   is reported dead, and the interval across the pause is not sampled.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque

@@ -10,8 +10,6 @@ A relay sends a Nack after 80 % of the timeout. Missing nacks suggest that the f
 raise the health score, which stretches interval and timeout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from attrs import define

@@ -7,8 +7,6 @@ timeout = max - (max - min) * log(accusers) / log(confirmations + 1)
 A cluster that is too small for that many confirmations always uses the minimum.
 """
 
-from __future__ import annotations
-
 import math
 
 from cluster.identity import NodeId

@@ -11,8 +11,6 @@ See Das, Gupta and Motivala, "SWIM" (DSN 2002); Dadgar, Phillips and Currey, "Li
 2018); and docs/protocols/gossip.md for the additions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from random import Random
 

@@ -8,8 +8,6 @@ checksum treats a suspected member as alive, because short-lived suspicions woul
 look different.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from random import Random

@@ -1,7 +1,5 @@
 """Keeps the membership table in SQLite up to date. An error there never stops the node."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ is more than `pause_s` late, the delay is subtracted from the clock. The result 
 which never decreases. `at` and the actions use core time; `deadline` and `advance` convert.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

@@ -5,10 +5,8 @@ rejects it. If a command is valid only for the map that its proposer saw, `at_ep
 of that map.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Annotated, Union
+from typing import Annotated
 
 from msgspec import Meta
 
@@ -267,37 +265,37 @@ class ContinueFromCopies(Value, frozen=True, tag=33):
     at_epoch: Number
 
 
-MapCommand = Union[
-    AddMember,
-    UpdateMember,
-    SetMemberState,
-    SetWeight,
-    RemoveMember,
-    AcceptLoss,
-    AcceptOldCopy,
-    ReplaceMember,
-    AssignSlots,
-    ApplyWantedOwners,
-    MoveSlots,
-    SetReplicates,
-    SetConfigEpoch,
-    BumpEpoch,
-    PlanMoves,
-    StartMoves,
-    CancelMove,
-    ReportVoters,
-    SplitPartitions,
-    Unpin,
-    SetSetting,
-    ChangeLibraries,
-    SetCopies,
-    SetHome,
-    DropCopies,
-    ContinueFromCopies,
-    AcceptLossOfSlots,
-    ReportCaughtUp,
-    ReportVotersSince,
-]
+MapCommand = (
+    AddMember
+    | UpdateMember
+    | SetMemberState
+    | SetWeight
+    | RemoveMember
+    | AcceptLoss
+    | AcceptOldCopy
+    | ReplaceMember
+    | AssignSlots
+    | ApplyWantedOwners
+    | MoveSlots
+    | SetReplicates
+    | SetConfigEpoch
+    | BumpEpoch
+    | PlanMoves
+    | StartMoves
+    | CancelMove
+    | ReportVoters
+    | SplitPartitions
+    | Unpin
+    | SetSetting
+    | ChangeLibraries
+    | SetCopies
+    | SetHome
+    | DropCopies
+    | ContinueFromCopies
+    | AcceptLossOfSlots
+    | ReportCaughtUp
+    | ReportVotersSince
+)
 
 ID_BITS = 62
 

@@ -5,8 +5,6 @@ datacenter get data only if an operator has asked for copies there (`ClusterMap.
 *remote copies* follow the log, but do not vote. docs/datacenters.md describes the commands.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.metadata.commands import DropCopies, SetCopies, SetHome

@@ -4,8 +4,6 @@ A node outside the metadata log learns of a newer epoch by gossip and requests a
 the commands and compares the digest. If that differs, it requests the whole map.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Annotated
 

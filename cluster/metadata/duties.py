@@ -5,8 +5,6 @@
 * It chooses the voters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from attrs import frozen

@@ -17,8 +17,6 @@ the slot becomes a new partition, which the node makes of that copy.
 Slots without any copy are emptied if the operator has agreed. Otherwise they become unassigned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from itertools import count
 

@@ -7,8 +7,6 @@ Raft log usually delivers the change.
 A map is used only when it is durable, so the epoch of a node never decreases, even by a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random

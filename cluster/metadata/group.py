@@ -8,8 +8,6 @@ entry. Snapshots that a node takes itself need no journal record, because it can
 the saved entries.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

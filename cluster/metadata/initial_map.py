@@ -11,8 +11,6 @@ A founder that still has partitions of a former cluster makes one claim for each
 these claims becomes one partition of the new cluster.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -8,8 +8,6 @@ Only the node that creates the new cluster runs this (cluster/recovery.py), so i
 the metadata log.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 

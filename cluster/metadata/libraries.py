@@ -8,8 +8,6 @@ From protocol version 7 on, an entry whose name begins with `INDEX_PREFIX` is th
 search index. The name of a library has no space, so the two cannot be confused.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 

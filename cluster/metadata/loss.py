@@ -6,8 +6,6 @@ empty partition with a new number. If the cluster has copies in other datacenter
 orphan instead, and continues from one of them (failover.py).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 

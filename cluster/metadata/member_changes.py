@@ -3,8 +3,6 @@
 A removed node can return only under a new id, so old messages never apply to the new member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ A proposal keeps its id from the request to the answer. The answer waits briefly
 contains the change, so that the client's next command sees it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Collection, Iterable

@@ -10,8 +10,6 @@ A group may finish a move although the map has cancelled it. So the map remember
 cancelled move until the group has reported its voters again.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 

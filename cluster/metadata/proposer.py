@@ -4,8 +4,6 @@ A proposal is repeated under the same id. The state machine applies each id once
 same result for a repetition, so the proposer need not know which message was lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from attrs import define, field

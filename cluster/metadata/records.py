@@ -3,10 +3,7 @@
 `recover` replays records into a state, and `compacted` turns a state into the fewest records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 import attrs
 from attrs import frozen
@@ -22,7 +19,6 @@ from cluster.raft.admission import flaw_of_entries
 
 #: A node remembers its last vote for this many former clusters.
 PAST_VOTES_MAX = 8
-_T = TypeVar("_T")
 
 
 class MetadataRecordError(ClusterError):
@@ -211,7 +207,7 @@ class RecordFold:
         self._past[cluster] = state
 
 
-def _checked(record: Record, kind: type[_T]) -> _T:
+def _checked[T](record: Record, kind: type[T]) -> T:
     """Decodes a record and validates any map in it."""
     try:
         value = decode(record.payload, kind)

@@ -1,7 +1,5 @@
 """Checks that reject a command. `state_machine` turns the exception into a result."""
 
-from __future__ import annotations
-
 from cluster.errors import ClusterError
 from cluster.identity import NodeId
 from cluster.metadata.values import ClusterMap, MapMember, MapPartition, MemberState

@@ -5,8 +5,6 @@ it has reported that its replica has caught up. So an operator may accept and st
 any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Runs the planner for each datacenter of a map."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from cluster.identity import NodeId

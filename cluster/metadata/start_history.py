@@ -8,8 +8,6 @@ The nonces are entries of `ClusterMap.settings` (docs/formats/cluster-map.md), s
 earlier protocol versions keep their bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from msgspec.structs import replace

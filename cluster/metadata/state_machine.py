@@ -5,8 +5,6 @@ Each change adds 1 to the epoch; a command that is rejected or changes nothing d
 results are cached by command id, so that a retried command is applied only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

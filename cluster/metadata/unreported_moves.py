@@ -5,8 +5,6 @@ missed a move, whose new voters then lead beside them. So the map first lists th
 move as voters, too. docs/protocols/replication.md explains why that is safe.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 

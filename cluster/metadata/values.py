@@ -10,8 +10,6 @@ the data, changes the voters and reports them. The map records no other progress
 `ClusterMap.flaws` has the invariants, and docs/formats/cluster-map.md the encoding.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 from collections.abc import Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The cluster map indexed by slot. A view takes about 1 ms to build."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from attrs import frozen

@@ -9,12 +9,9 @@ All voters change in one step, and only if a majority of the new set is alive. A
 a learner before its removal, so that it learns of the change and stops campaigning.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from typing import Union
 
 from attrs import field, frozen
 
@@ -76,7 +73,7 @@ def eligible_members(current: ClusterMap) -> frozenset[NodeId]:
     return frozenset(m.node for m in staying or with_role or intact)
 
 
-VoterStep = Union[ChangeMembership, TransferLeadership]
+VoterStep = ChangeMembership | TransferLeadership
 
 
 def next_voter_step(view: VoterView) -> VoterStep | None:

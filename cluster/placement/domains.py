@@ -10,17 +10,12 @@ replica per partition, whatever its weight. The excess goes to the other racks (
 the widest domain down).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from fractions import Fraction
-from typing import TypeVar
 
 from cluster.identity import NodeId
 from cluster.ring import RingNode
-
-_Domain = TypeVar("_Domain", bound=Hashable)
 
 
 class Domains:
@@ -96,22 +91,22 @@ def least_cap(sizes: Iterable[int], needed: int) -> int:
     return cap
 
 
-def summed(
-    weights: Mapping[NodeId, Fraction], domain_of: Mapping[NodeId, _Domain]
-) -> dict[_Domain, Fraction]:
+def summed[Domain: Hashable](
+    weights: Mapping[NodeId, Fraction], domain_of: Mapping[NodeId, Domain]
+) -> dict[Domain, Fraction]:
     """Returns the weight of each domain."""
-    sums: dict[_Domain, Fraction] = {}
+    sums: dict[Domain, Fraction] = {}
     for node, weight in weights.items():
         sums[domain_of[node]] = sums.get(domain_of[node], Fraction(0)) + weight
     return sums
 
 
-def fill(
-    total: Fraction, weights: Mapping[_Domain, Fraction], rooms: Mapping[_Domain, int | Fraction]
-) -> dict[_Domain, Fraction]:
+def fill[Domain: Hashable](
+    total: Fraction, weights: Mapping[Domain, Fraction], rooms: Mapping[Domain, int | Fraction]
+) -> dict[Domain, Fraction]:
     """Divides `total` by weight. What exceeds the room of a domain goes to the others."""
     assert total <= sum(rooms[key] for key in weights), (total, dict(rooms))
-    shares: dict[_Domain, Fraction] = {}
+    shares: dict[Domain, Fraction] = {}
     open_keys = dict(weights)
     while open_keys:
         weight = sum(open_keys.values(), Fraction(0))

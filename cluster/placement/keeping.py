@@ -8,8 +8,6 @@ or has emptied all nodes that lose their copy. Otherwise it waits, and is only r
 missing copies, and other nodes take the place of emptied ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import partial
 

@@ -6,8 +6,6 @@ item. So direct moves are preferred to chains of moves. Everything is in order o
 so the same input gives the same output.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Mapping

@@ -11,8 +11,6 @@ The planner starts from the current placement and changes as little as possible:
 The result does not depend on the order of the input. docs/placement.md lists the guarantees.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property, lru_cache

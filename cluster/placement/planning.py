@@ -7,8 +7,6 @@ A plan treats committed moves as finished. A member that is not live keeps its r
 may return, but gets no new ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache

@@ -4,8 +4,6 @@ The planner counts a member that is down, because it may return. A move to it is
 drain would wait for that member. A substitute must fit the planner's caps per machine and rack.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 

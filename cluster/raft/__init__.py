@@ -3,8 +3,6 @@
 `RaftGroup` takes events and returns `Ready` values. See docs/protocols/raft.md.
 """
 
-from __future__ import annotations
-
 from cluster.identity import NodeId
 from cluster.raft.configuration import Configuration
 from cluster.raft.core import RaftGroup, RaftStatus

@@ -9,8 +9,6 @@ The caller must check that the sender belongs to the cluster. The group cannot d
 log of a lagging member may not name its leader yet.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from itertools import pairwise

@@ -8,8 +8,6 @@ While `outgoing` is not empty, the configuration is joint: elections and commits
 afterwards.
 """
 
-from __future__ import annotations
-
 from cluster.encoding import Value
 from cluster.identity import NodeId
 

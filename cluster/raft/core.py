@@ -10,8 +10,6 @@ A candidate's own vote and a leader's own entries count only when they are durab
 takes effect when it is appended. See docs/protocols/raft.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import cast

@@ -1,7 +1,5 @@
 """Elections (Raft paper §5.2, §5.4.1), with pre-vote and transfer (Raft thesis §9.6, §3.10)."""
 
-from __future__ import annotations
-
 from cluster.identity import NodeId
 from cluster.raft import quorum
 from cluster.raft.leading import lead

@@ -3,8 +3,6 @@
 They are immutable, because the log, messages and the journal share them.
 """
 
-from __future__ import annotations
-
 import enum
 
 from cluster.encoding import Number, Value

@@ -3,10 +3,7 @@
 The caller gives each request a `token`. A later `Ready` accepts or refuses it under that token.
 """
 
-from __future__ import annotations
-
 import enum
-from typing import Union
 
 import attrs
 
@@ -89,14 +86,14 @@ class SnapshotReported:
     is_delivered: bool
 
 
-Event = Union[
-    Message,
-    Propose,
-    ChangeMembership,
-    TransferLeadership,
-    Campaign,
-    Saved,
-    Applied,
-    Unreachable,
-    SnapshotReported,
-]
+Event = (
+    Message
+    | Propose
+    | ChangeMembership
+    | TransferLeadership
+    | Campaign
+    | Saved
+    | Applied
+    | Unreachable
+    | SnapshotReported
+)

@@ -3,8 +3,6 @@
 All messages handled here come from the leader of the current term.
 """
 
-from __future__ import annotations
-
 from cluster.identity import NodeId
 from cluster.raft.messages import (
     AppendReply,

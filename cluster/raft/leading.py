@@ -4,8 +4,6 @@ A leader never changes or removes an entry of its log (Leader Append-Only). It c
 replicas only for entries of its own term (Raft paper §5.4.2).
 """
 
-from __future__ import annotations
-
 from cluster.errors import MembershipChangeError
 from cluster.identity import NodeId
 from cluster.raft import quorum

@@ -8,8 +8,6 @@ records. So `Saved` marks only entries that are both written and still in the lo
 was written, replaced and written again. Comparing terms would not be enough.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -7,8 +7,6 @@ The newest configuration in the log is in effect, committed or not. docs/protoco
 why this differs from etcd.
 """
 
-from __future__ import annotations
-
 from cluster.errors import MembershipChangeError
 from cluster.identity import NodeId
 from cluster.raft.configuration import Configuration

@@ -4,10 +4,6 @@
 grants it carry the term that the candidate would start (Raft thesis §9.6).
 """
 
-from __future__ import annotations
-
-from typing import Union
-
 from cluster.encoding import Number, Value
 from cluster.identity import NodeId
 from cluster.raft.entries import Entry, Snapshot
@@ -106,13 +102,13 @@ class TimeoutNow(Value, frozen=True, kw_only=True, tag=8):
     term: Number
 
 
-Message = Union[
-    VoteRequest,
-    VoteReply,
-    AppendRequest,
-    AppendReply,
-    Heartbeat,
-    HeartbeatReply,
-    SnapshotRequest,
-    TimeoutNow,
-]
+Message = (
+    VoteRequest
+    | VoteReply
+    | AppendRequest
+    | AppendReply
+    | Heartbeat
+    | HeartbeatReply
+    | SnapshotRequest
+    | TimeoutNow
+)

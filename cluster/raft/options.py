@@ -1,7 +1,5 @@
 """The options of a Raft group. All members should use the same timeouts."""
 
-from __future__ import annotations
-
 import attrs
 
 from cluster.errors import OptionError

@@ -6,8 +6,6 @@
   or has failed.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 

@@ -3,8 +3,6 @@
 A joint configuration needs a majority of both sets of voters (Raft paper §6).
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Mapping
 

@@ -11,8 +11,6 @@ Raft is safe only if the caller handles each `Ready` in this order:
 Several saves may be in progress. They complete in order, and `Saved` covers all earlier ones.
 """
 
-from __future__ import annotations
-
 import enum
 
 import attrs

@@ -1,7 +1,5 @@
 """Sends entries, heartbeats and snapshots to one follower."""
 
-from __future__ import annotations
-
 from cluster.errors import LogCompactedError
 from cluster.identity import NodeId
 from cluster.raft.messages import AppendRequest, Heartbeat, SnapshotRequest

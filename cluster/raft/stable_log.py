@@ -4,8 +4,6 @@ The core only reads this log. The caller writes the entries of a `Ready` to disk
 and reports `Saved`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from cluster.errors import LogCompactedError

@@ -5,8 +5,6 @@ dispatches to them. Only the `become_x` methods change term, leader and role (Ra
 figure 4). Output is collected in lists until the core builds a `Ready`.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -7,8 +7,6 @@ The last `LogTail` has all entries up to the end of the tick that sends it, so t
 next tick come by `Replicate`.
 """
 
-from __future__ import annotations
-
 from cluster.raft import Role
 from cluster.replication.configuration import decode_configuration
 from cluster.replication.copies import find_heirs

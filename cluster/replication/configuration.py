@@ -7,8 +7,6 @@ voters and a majority of the former ones (section 6 of the Raft paper).
 Learners are not part of the configuration: they receive the log, but do not vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import attrs

@@ -5,8 +5,6 @@ and index (`Group.floor`), so it never votes for a candidate that lacks an entry
 has acknowledged.
 """
 
-from __future__ import annotations
-
 import zlib
 
 import attrs

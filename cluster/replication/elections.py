@@ -5,8 +5,6 @@ whether the voter is recovering (it may have lost acknowledged entries), and no 
 here.
 """
 
-from __future__ import annotations
-
 from cluster.raft import Role
 from cluster.replication.configuration import Configuration, Quorum
 from cluster.replication.group import Group

@@ -1,7 +1,5 @@
 """The election and replication state of one replica of a partition."""
 
-from __future__ import annotations
-
 import attrs
 
 from cluster.metadata.values import ERA

@@ -7,8 +7,6 @@ hold up a part that needs this node for its majority, and a part that has lost i
 up nothing. Its old records become a remainder (remainders.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import attrs

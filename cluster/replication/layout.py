@@ -1,7 +1,5 @@
 """The groups according to the cluster map."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The last known leader of each group. Routing uses it; elections do not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 

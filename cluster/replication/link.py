@@ -1,7 +1,5 @@
 """One end of the data connection between two nodes."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import attrs

@@ -4,10 +4,7 @@ In each tick, a node sends a peer one list of messages, encoded at once. Its ord
 matters: messages about single groups come first, then `LogTail`, then `Replicate`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Union
 
 import msgspec
 
@@ -248,12 +245,12 @@ class Compared(msgspec.Struct, frozen=True, array_like=True, tag=21):
     comparison: Comparison
 
 
-RepairMessage = Union[DigestRequest, Digest, Differs, CompareRequest, Compared]
-GroupMessage = Union[VoteRequest, Vote, LaterTerm, Probe, Match, TakeOver, Release]
+RepairMessage = DigestRequest | Digest | Differs | CompareRequest | Compared
+GroupMessage = VoteRequest | Vote | LaterTerm | Probe | Match | TakeOver | Release
 TransferMessage = SnapshotRequest | SnapshotOffer | FileRequest | FileData | TransferEnd
-Message = Union[
-    Replicate, LogTail, Leaderships, Damaged, GroupMessage, TransferMessage, RepairMessage
-]
+Message = (
+    Replicate | LogTail | Leaderships | Damaged | GroupMessage | TransferMessage | RepairMessage
+)
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[Message])

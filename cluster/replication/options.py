@@ -1,7 +1,5 @@
 """Timeouts and limits of replication."""
 
-from __future__ import annotations
-
 import attrs
 
 from cluster.errors import OptionError

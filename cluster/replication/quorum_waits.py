@@ -1,7 +1,5 @@
 """Replies that wait until enough replicas have acknowledged the tick that produced them."""
 
-from __future__ import annotations
-
 import enum
 import math
 from bisect import insort

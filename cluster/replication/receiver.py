@@ -1,7 +1,5 @@
 """Handles `Replicate`: new entries from a peer, and its acknowledgements of this node's ticks."""
 
-from __future__ import annotations
-
 from cluster.replication.catch_up import check_entry, take_in_sync, take_out_of_sync
 from cluster.replication.link import Link
 from cluster.replication.messages import Replicate

@@ -6,8 +6,6 @@ map alone, so the next leader continues where this one stopped. A leader that is
 transfers its leadership (timers.py).
 """
 
-from __future__ import annotations
-
 from cluster.identity import NodeId
 from cluster.metadata.commands import VoterReport
 from cluster.raft.quorum import majority_of

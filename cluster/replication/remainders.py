@@ -6,8 +6,6 @@ leader's log continues it: a snapshot replaces it. It leads only after the loss 
 was accepted.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.raft.quorum import majority_of

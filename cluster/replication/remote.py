@@ -4,8 +4,6 @@ A remote copy is a learner that is never promoted while its datacenter is not th
 steady state has no code for it. cluster/metadata/failover.py explains the steps of a failover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import asdict

@@ -12,8 +12,6 @@ The server calls `place` with each new cluster map, and in each tick of its reac
 Time and randomness are arguments. docs/protocols/replication.md describes the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
 

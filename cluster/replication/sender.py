@@ -1,7 +1,5 @@
 """The sending side of the steady state: appends the tick, commits entries, builds messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple

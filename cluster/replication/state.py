@@ -4,8 +4,6 @@ Most other modules of the package are functions over this state; `replicator` is
 interface for the server.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from random import Random

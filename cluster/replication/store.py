@@ -1,7 +1,5 @@
 """The interface of the storage engine for the replication core."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

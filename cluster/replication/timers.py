@@ -1,7 +1,5 @@
 """Timeouts and periodic work. One timer serves all groups of a node."""
 
-from __future__ import annotations
-
 from cluster.raft import Role
 from cluster.replication.elections import campaign, delay_hand_backs
 from cluster.replication.group import Group

@@ -4,8 +4,6 @@ Sending never blocks. A datagram is dropped and counted if the socket buffer is 
 not resolved yet. Invalid datagrams are counted by reason and get no reply.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable

@@ -8,8 +8,6 @@ Messages to a destination are dropped during its backoff, so that the sender can
 If any were dropped, the destination is dialled when the backoff ends.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Incomplete frames are kept in one buffer. With a list of chunks, a peer that sen
 time would use twenty times as much memory.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

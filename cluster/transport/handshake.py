@@ -12,8 +12,6 @@ Only TLS protects against a man in the middle, which could relay both proofs. Se
 docs/protocols/peer.md.
 """
 
-from __future__ import annotations
-
 import enum
 import hmac
 from hashlib import sha256

@@ -4,8 +4,6 @@ Its layout is the same in all protocol versions, so that incompatible nodes can 
 mismatch. Later versions may append fields, which older readers skip.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from attrs import frozen

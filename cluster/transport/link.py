@@ -4,8 +4,6 @@
 sends all queued messages of a link in one system call.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ Frames are joined per flush and parsed per chunk. With real sockets, a message o
 sender and receiver 11.6 us in total. In a flush of 16 messages, each costs 3.2 us.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

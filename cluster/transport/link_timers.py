@@ -8,8 +8,6 @@ A very late check means that this process was paused and has unread input. The t
 start again.
 """
 
-from __future__ import annotations
-
 import enum
 
 from cluster.transport.link import Link, LinkState

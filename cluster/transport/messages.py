@@ -7,10 +7,6 @@ Values on which nodes must agree, such as the cluster map, do not allow unknown 
 `cluster.encoding`).
 """
 
-from __future__ import annotations
-
-from typing import Union
-
 import msgspec
 
 from cluster.encoding import Number, decode_custom, encode_custom
@@ -242,32 +238,32 @@ class GroupMessages(msgspec.Struct, frozen=True, array_like=True, tag=37):
     is_last: bool = True
 
 
-PeerMessage = Union[
-    GossipStream,
-    MapRequest,
-    MapReply,
-    ReportRequest,
-    ReportReply,
-    CopiesReply,
-    DiskReply,
-    ClaimsRequest,
-    ClaimsReply,
-    BootstrapPrepare,
-    BootstrapPrepared,
-    BootstrapRefused,
-    BootstrapCommit,
-    BootstrapAbort,
-    BootstrapQuery,
-    NodeStateRequest,
-    NodeStateReply,
-    ClusterRecovered,
-    RaftMessage,
-    ProposalRequest,
-    ProposalReply,
-    Publications,
-    GroupConnection,
-    GroupMessages,
-]
+PeerMessage = (
+    GossipStream
+    | MapRequest
+    | MapReply
+    | ReportRequest
+    | ReportReply
+    | CopiesReply
+    | DiskReply
+    | ClaimsRequest
+    | ClaimsReply
+    | BootstrapPrepare
+    | BootstrapPrepared
+    | BootstrapRefused
+    | BootstrapCommit
+    | BootstrapAbort
+    | BootstrapQuery
+    | NodeStateRequest
+    | NodeStateReply
+    | ClusterRecovered
+    | RaftMessage
+    | ProposalRequest
+    | ProposalReply
+    | Publications
+    | GroupConnection
+    | GroupMessages
+)
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=encode_custom)
 _DECODER: msgspec.msgpack.Decoder[PeerMessage] = msgspec.msgpack.Decoder(

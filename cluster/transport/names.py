@@ -4,8 +4,6 @@
 seconds. It stays valid until a lookup succeeds, so a DNS outage does not affect known hosts.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

@@ -4,8 +4,6 @@ Links carry many small messages, so Nagle's algorithm is off. TCP keepalive is o
 detects a dead peer even while this process is busy.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os
@@ -31,7 +29,7 @@ def is_numeric(host: str) -> bool:
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             socket.inet_pton(family, host)
-        except (OSError, ValueError):  # ValueError: a name with a zero byte
+        except OSError, ValueError:  # ValueError: a name with a zero byte
             continue
         return True
     return False
@@ -174,7 +172,7 @@ class Acceptor:
             while len(accepted) < self._accepts_max:
                 connection, address, _ = self._listener.accept()
                 accepted.append((connection, address))
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             pass  # the backlog is empty, or only this connection has failed
         except OSError as failure:
             logger.warning("A peer's connection could not be accepted: %s", failure)

@@ -1,7 +1,5 @@
 """The limits and timeouts of the transport."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from cluster.errors import OptionError

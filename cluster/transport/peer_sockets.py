@@ -20,8 +20,6 @@ Invariants:
 * `deadline()` may be too early, but never too late.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The reactor's `Io` is a `Poller`, and a non-blocking socket is a `Connection`. S
 serves both links and clients.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Sequence
 from typing import Final, Protocol

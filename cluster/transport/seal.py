@@ -5,8 +5,6 @@ is derived from the cluster's secret and name. The counter starts at 1 in each g
 receiver accepts each value once. See docs/protocols/peer.md.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 from hashlib import blake2b, sha256

@@ -1,7 +1,5 @@
 """Counters of the transport, for INFO, `/status`, `/metrics` and CLUSTER LINKS."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ because nodes change their addresses; the handshake inside TLS identifies the no
 sets `failure` and raises nothing.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import math

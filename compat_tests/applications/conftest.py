@@ -1,7 +1,5 @@
 """Fixtures of the applications: the server under test with an empty database."""
 
-from __future__ import annotations
-
 import gc
 import logging
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The program prints `waiting`, reads a line, and then prints its results as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

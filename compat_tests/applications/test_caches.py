@@ -1,7 +1,5 @@
 """Caches and sessions: values expire, counters count, and tags invalidate."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

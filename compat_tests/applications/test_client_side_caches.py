@@ -1,7 +1,5 @@
 """Libraries that keep values in the client: they read from memory until another client writes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

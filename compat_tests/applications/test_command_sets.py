@@ -4,8 +4,6 @@ Each command must succeed with the reply of Redis. The frameworks themselves do 
 test_ruby_and_php.py runs Debian's Sidekiq and Laravel, which lack the commands of later versions.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from typing import TYPE_CHECKING

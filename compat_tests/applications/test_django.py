@@ -1,7 +1,5 @@
 """Django: its cache, django-redis, cacheops, and channels between consumers."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 from typing import TYPE_CHECKING, Any

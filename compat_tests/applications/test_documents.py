@@ -1,7 +1,5 @@
 """The JSON commands of redis-py and node-redis, and the JsonModel of redis-om."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

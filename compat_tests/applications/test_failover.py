@@ -4,8 +4,6 @@ The applications use plain clients and one node. Another node leads the slot of 
 is killed. There is only one test, so that the cluster is started once.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import closing

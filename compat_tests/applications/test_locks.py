@@ -1,7 +1,5 @@
 """Locks: one holder at a time, and only the holder releases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

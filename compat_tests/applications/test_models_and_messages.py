@@ -1,7 +1,5 @@
 """Objects that are stored by key, and messages between web servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

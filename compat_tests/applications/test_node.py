@@ -1,7 +1,5 @@
 """Applications of Node.js: queues, a rate limiter, sessions, and messages between servers."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

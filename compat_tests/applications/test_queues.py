@@ -1,7 +1,5 @@
 """Job queues: a worker takes a job, runs it and stores its result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import timedelta

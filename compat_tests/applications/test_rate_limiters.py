@@ -1,7 +1,5 @@
 """Rate limiters: the request after the last allowed one is refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

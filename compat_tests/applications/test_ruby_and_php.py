@@ -1,7 +1,5 @@
 """Sidekiq and Laravel, in the versions that Debian has."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable

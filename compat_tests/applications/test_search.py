@@ -1,7 +1,5 @@
 """Libraries that need search indexes: redis-py, redis-om, RedisVL and LangGraph."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from typing import Annotated, Any, TypedDict

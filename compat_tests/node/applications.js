@@ -93,7 +93,8 @@ const applications = {
   },
 
   async "connect-redis"() {
-    const { RedisStore } = require("connect-redis");
+    // This package is only for `import`, which ignores NODE_PATH.
+    const { RedisStore } = await import(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
     const { createClient } = require("redis");
     const client = await createClient({ url: `redis://${host}:${port}` }).connect();
     const store = new RedisStore({ client, ttl: 100 });

@@ -1,7 +1,5 @@
 """Counts to 1000 in a local cluster, and kills the counter's leader halfway. See counter.md."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

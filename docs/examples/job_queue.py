@@ -1,7 +1,5 @@
 """A queue that loses no job when a worker crashes. See job-queue.md."""
 
-from __future__ import annotations
-
 import argparse
 import os
 

@@ -1,7 +1,5 @@
 """Ranks players by their best score. See leaderboard.md."""
 
-from __future__ import annotations
-
 import os
 import sys
 

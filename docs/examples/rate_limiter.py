@@ -1,7 +1,5 @@
 """Allows each user three requests in any minute. See rate-limiter.md."""
 
-from __future__ import annotations
-
 import os
 import sys
 import uuid

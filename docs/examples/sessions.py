@@ -1,7 +1,5 @@
 """A web application that keeps its sessions in Meridian. See sessions.md."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

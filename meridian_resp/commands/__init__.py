@@ -1,7 +1,5 @@
 """Commands that belong to no data type, and what the commands of all types share."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Modules of this package that declare commands.

@@ -10,8 +10,6 @@
 Dispatch and scripts skip the check for the calls that `AllowedCommands` finds.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.consistency import split_level

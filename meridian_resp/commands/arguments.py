@@ -1,7 +1,5 @@
 """Arguments that many commands have: integers, databases, expiry times, switches, value limits."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ Listing, killing, pausing and unblocking other clients is in `client_control.py`
 caching in `tracking.py`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.arguments import shown, switch_argument

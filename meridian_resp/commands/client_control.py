@@ -1,7 +1,5 @@
 """The subcommands of CLIENT about other clients: LIST, KILL, PAUSE, UNPAUSE, UNBLOCK."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import attrs

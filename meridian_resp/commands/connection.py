@@ -1,7 +1,5 @@
 """Commands about the client's own connection: PING, ECHO, AUTH, HELLO, SELECT, QUIT, RESET."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp import REDIS_VERSION

@@ -12,8 +12,6 @@ Dispatch executes the last form: it removes the first two words and runs the res
 keys and flags are those of the inner command.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from cluster.metadata.values import REPLICAS_MAX

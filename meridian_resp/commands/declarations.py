@@ -4,8 +4,6 @@ Names of the key specifications follow Redis' flags: RO read only, RW read and w
 overwrite without reading, RM delete.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.session.registry import Argument, Keys

@@ -1,7 +1,5 @@
 """When keys expire: EXPIRE and TTL in their many forms, PERSIST."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import integer_argument, shown

@@ -1,7 +1,5 @@
 """Help and error replies of containers, which are commands with subcommands, such as CONFIG."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 This runs often, so keys at fixed positions are found without a loop over the specifications.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from meridian_resp.errors import CommandError

@@ -1,7 +1,5 @@
 """Commands for keys of any type: EXISTS, DEL, RENAME, COPY, MOVE, TYPE."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import database_argument

@@ -1,7 +1,5 @@
 """Commands for whole databases: SCAN, KEYS, RANDOMKEY, DBSIZE, FLUSHDB, SWAPDB."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Generator, Sequence
 from functools import partial

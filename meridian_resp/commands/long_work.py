@@ -4,12 +4,10 @@ The functions here raise `NotInMemory` until their job has a result (keyspace/jo
 few elements they do the work at once.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meridian_resp.errors import transaction_undone
 from meridian_resp.keyspace.jobs import Job, JobQueue, NotInMemory, Steps, finish
@@ -27,7 +25,6 @@ if TYPE_CHECKING:
     from meridian_resp.session.context import Context
     from meridian_resp.session.session import Session
 
-T = TypeVar("T")
 
 #: Replies with more elements are built in slices.
 SLICE_ITEMS: Final = 1000
@@ -48,14 +45,14 @@ class _JobName(NamedTuple):
     missing: tuple[bool, ...]
 
 
-def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
+def in_parts[T](items: Iterable[T]) -> Iterator[list[T]]:
     """Divides items into lists for one slice each."""
     remaining = iter(items)
     while part := list(islice(remaining, _PART_ITEMS)):
         yield part
 
 
-def compute(
+def compute[T](
     context: Context,
     arguments: list[bytes],
     sources: Sequence[bytes],
@@ -191,7 +188,7 @@ def _job_name(context: Context, arguments: list[bytes], sources: Sequence[bytes]
     return _JobName(context.session, context.database, tuple(arguments), missing)
 
 
-def _result(
+def _result[T](
     context: Context,
     name: _JobName,
     sources: Sequence[bytes],

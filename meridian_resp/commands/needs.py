@@ -3,8 +3,6 @@
 They are loaded in slices before it starts. If one is missed, all clients wait for its load.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ same value after SET, because programs and tests compare it. In Redis, strings m
 SETRANGE are always `raw`; here they are not.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.declarations import KEY

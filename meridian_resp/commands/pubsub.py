@@ -1,7 +1,5 @@
 """Publish and subscribe: SUBSCRIBE and its relatives, PUBLISH, SPUBLISH, PUBSUB."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand

@@ -1,7 +1,5 @@
 """Random elements of a collection, as HRANDFIELD and SRANDMEMBER return them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Final
 

@@ -3,12 +3,11 @@
 As in Redis, only reads count. Looking at a value before overwriting it does not.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
-from meridian_resp.keyspace.database import C, string_in
+from meridian_resp.keyspace.collection import Collection
+from meridian_resp.keyspace.database import string_in
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import Entry, Live
 from meridian_resp.protocol.replies import ZERO, integer
@@ -45,7 +44,7 @@ def read_string(context: Context, key: bytes) -> bytes | None:
     return string_in(context.database, key, live)
 
 
-def read_collection(context: Context, key: bytes, collection: type[C]) -> C | None:
+def read_collection[C: Collection](context: Context, key: bytes, collection: type[C]) -> C | None:
     """Like `read`, for a collection. Raises CommandError WRONGTYPE."""
     counters = context.keyspace.counters
     try:
@@ -61,7 +60,7 @@ def read_collection(context: Context, key: bytes, collection: type[C]) -> C | No
     return found
 
 
-def read_elements(context: Context, key: bytes, collection: type[C]) -> C | None:
+def read_elements[C: Collection](context: Context, key: bytes, collection: type[C]) -> C | None:
     """Like `read_collection`, for a command that can use a part (keyspace/on_disk.py)."""
     counters = context.keyspace.counters
     try:

@@ -1,7 +1,5 @@
 """The subcommands of CLIENT for client-side caching; see session/tracking.py."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import integer_argument, shown, switch_argument

@@ -4,8 +4,6 @@ Dispatch queues the commands. All changes of an EXEC are written to the log as o
 a crash there are either all of them or none.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.consistency import split_level

@@ -4,8 +4,6 @@ Error messages list them in this order. For options of Redis it is the order of 
 clients compare the text.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -10,8 +10,6 @@
 `--name=value` is an addition of Meridian; the value is everything after the sign.
 """
 
-from __future__ import annotations
-
 import difflib
 import enum
 import re

@@ -1,7 +1,5 @@
 """Derives the options of the storage engine and the cluster node from the settings."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

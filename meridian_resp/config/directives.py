@@ -5,8 +5,6 @@ is refused if Meridian cannot do what it asks for, because the data would be les
 the file says. For the same reason a misspelt name is refused if it resembles such a directive.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Sequence

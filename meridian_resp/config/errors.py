@@ -9,8 +9,6 @@
 `ChangeError` and `RewriteError` have the texts of Redis 7.0, because clients compare them.
 """
 
-from __future__ import annotations
-
 import attrs
 
 

@@ -1,7 +1,5 @@
 """Builds the settings from defaults, configuration files and the command line, in this order."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -5,17 +5,12 @@ the value although they create an `attrs.field`, so that `settings.port` is an `
 checker.
 """
 
-from __future__ import annotations
-
 import enum
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
 from meridian_resp.config import values
-
-Value = TypeVar("Value")
-Member = TypeVar("Member", bound=enum.StrEnum)
 
 METADATA_KEY = "parameter"
 
@@ -94,7 +89,7 @@ class Parameter:
         return (self.name, *self.aliases)
 
 
-def row(
+def row[Value](
     name: str,
     value_type: values.ValueType[Value],
     default: Value,
@@ -188,7 +183,7 @@ def switch(
     )  # fmt: skip
 
 
-def choice(
+def choice[Member: enum.StrEnum](
     name: str,
     default: Member,
     section: Section,

@@ -9,8 +9,6 @@ To add an option, write its row, run `make docs`, and read `settings.<attribute>
 # The rows are laid out by hand, like lines of a table.
 # fmt: off
 
-from __future__ import annotations
-
 import attrs
 
 from cluster.membership.node_metadata import ALL_ROLES, WEIGHT_MAX, WEIGHT_MIN, Role

@@ -1,7 +1,5 @@
 """Value types with a syntax from Redis: save points, buffer limits, event classes, renames."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 
@@ -264,7 +262,7 @@ class CommandRenamesType(ValueType[tuple[CommandRename, ...]]):
         if not arguments or len(arguments) % 2 or "" in arguments[::2]:
             raise ValueRefusedError("wrong number of arguments")
         words = [word.encode("utf-8", "surrogateescape") for word in arguments]
-        return tuple(map(CommandRename, words[::2], words[1::2]))
+        return tuple(map(CommandRename, words[::2], words[1::2], strict=True))
 
     def combine(
         self, earlier: tuple[CommandRename, ...], later: tuple[CommandRename, ...]

@@ -6,8 +6,6 @@ they are. The new text is parsed before it is written, to verify that it gives t
 settings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -4,8 +4,6 @@ Invariants: an attribute has a value that its type allows; CONFIG SET changes al
 none; an option that a component must apply cannot change before the component has registered.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence

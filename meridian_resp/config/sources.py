@@ -8,8 +8,6 @@ A file that was saved in another encoding than UTF-8 is refused, because its lin
 overlooked. For example, an unknown byte order mark would hide `requirepass` in the first line.
 """
 
-from __future__ import annotations
-
 import codecs
 import enum
 import fnmatch
@@ -147,7 +145,7 @@ def _matching_paths(path: Path, parts: Sequence[str]) -> list[Path]:
         if glob.has_magic(parts[0]):
             listed = [name for name in os.listdir(path) if name[0] != "." or parts[0][0] == "."]
             names = fnmatch.filter(listed, parts[0])
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return [found for name in names for found in _matching_paths(path / name, parts[1:])]
 

@@ -3,8 +3,6 @@
 # The rows are laid out by hand, like lines of a table.
 # fmt: off
 
-from __future__ import annotations
-
 import attrs
 
 from meridian_resp.config.choices import CompactionStyle, Compression

@@ -1,7 +1,5 @@
 """Users in files: the option `user`, and the ACL file that the option `aclfile` names."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType

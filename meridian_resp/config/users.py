@@ -7,8 +7,6 @@ Invariant: applying `user.rules()` to a new user gives an equal user, whatever t
 `acl-pubsub-default`, and whether or not the rules were joined by spaces and split again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -10,22 +10,16 @@ start are built from `expectation()`, which names the bounds.
 Invariant: parsing the words of `lines(value)` gives the value again.
 """
 
-from __future__ import annotations
-
 import abc
 import enum
 import ipaddress
 import re
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Generic, TypeVar
 
 from cluster.identity import HOST_CHARACTERS_MAX, parse_endpoint
 from cluster.membership.node_metadata import ALL_ROLES, TEXT_CHARACTERS_MAX, Role
 from meridian_resp.config.errors import ValueRefusedError
-
-Value = TypeVar("Value")
-Member = TypeVar("Member", bound=enum.StrEnum)
 
 #: What a TOML file can contain for an option.
 TomlValue = bool | int | float | str | list[str] | list[int] | list[str | list[str]]
@@ -57,7 +51,7 @@ _PLACEHOLDER_CHARACTERS_MAX = 60
 _ANY_PORT = 1
 
 
-class ValueType(abc.ABC, Generic[Value]):
+class ValueType[Value](abc.ABC):
     """How the values of an option are parsed and written."""
 
     #: Whether a value can have several words. CONFIG SET splits its value at spaces then.
@@ -264,7 +258,7 @@ class SwitchType(ValueType[bool]):
         return "yes|no"
 
 
-class ChoiceType(ValueType[Member]):
+class ChoiceType[Member: enum.StrEnum](ValueType[Member]):
     """One word of an enumeration, in any case."""
 
     def __init__(self, members: type[Member]) -> None:

@@ -1,7 +1,5 @@
 """Derives the settings of each worker from those of a server with `workers`."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Final

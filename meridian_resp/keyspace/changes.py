@@ -4,10 +4,7 @@ A plain string is recorded as bytes and a deletion as None, so the most common e
 tuple.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Union
 
 import attrs
 
@@ -53,7 +50,7 @@ EVICTED = Removed()
 FIELDS_EXPIRED = Removed()
 
 #: bytes: set a plain string; `Entry`: set any value with its expiry; None: delete.
-Change = Union[bytes, Entry, None, Elements, SetExpiry, Removed]
+Change = bytes | Entry | None | Elements | SetExpiry | Removed
 
 
 def value_after(

@@ -1,10 +1,8 @@
 """The base class of hashes, lists, sets, sorted sets and streams."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgspec
 
@@ -17,7 +15,7 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.stored_elements import StoredElements
 
 #: Each type defines its changes. The keyspace only passes them on.
-OwnChange: TypeAlias = Any
+type OwnChange = Any
 #: An element as (key suffix, record payload). The suffix is the end of its storage key, from the
 #: byte with the element's kind on.
 Element = tuple[bytes, bytes]

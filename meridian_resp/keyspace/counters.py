@@ -1,7 +1,5 @@
 """The counters of the keyspace, for INFO and metrics."""
 
-from __future__ import annotations
-
 
 class KeyspaceCounters:
     __slots__ = (

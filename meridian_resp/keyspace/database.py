@@ -15,12 +15,10 @@ because the handler must see the result. While writes are impossible, and at a r
 leave only the cached value. `Entry.fields_due_ms` then stays due, so the removal is logged later.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from meridian_resp.errors import WRONG_TYPE, CommandError
 from meridian_resp.keyspace import slices
@@ -54,7 +52,6 @@ if TYPE_CHECKING:
     from storage.entry_format import KeyCounts
     from storage.group_log import GroupLog
 
-C = TypeVar("C", bound=Collection)
 
 SHARDS: Final = 256
 SHARD_MASK: Final = SHARDS - 1
@@ -182,7 +179,7 @@ class Database:
         """
         return string_in(self, key, self.get(key))
 
-    def get_collection(self, key: bytes, collection: type[C]) -> C | None:
+    def get_collection[C: Collection](self, key: bytes, collection: type[C]) -> C | None:
         """Returns the collection at a key, or None.
 
         Raises:
@@ -204,7 +201,7 @@ class Database:
                 return cast(C, self.value_of(key, live))
         raise CommandError(WRONG_TYPE)
 
-    def open_collection(self, key: bytes, collection: type[C]) -> C | None:
+    def open_collection[C: Collection](self, key: bytes, collection: type[C]) -> C | None:
         """Like `get_collection`, for a command that can use a part (on_disk.py)."""
         live = self.hot[hash(key) & SHARD_MASK].get(key)
         if live.__class__ is not Entry or live.expire_at_ms or live is ABSENT:

@@ -1,7 +1,5 @@
 """Computes DEBUG DIGEST like Redis, so that equal data has the same digest."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

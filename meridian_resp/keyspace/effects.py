@@ -4,8 +4,6 @@ If a handler raises an error, its effects are dropped and nothing has changed. E
 absolute times and final values, so applying them needs neither a clock nor randomness.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.keyspace.changes import EVICTED, Change, Elements, LongRemoval, SetExpiry

@@ -4,8 +4,6 @@ A dictionary has no positions. So a list of its keys is created on demand and ke
 The collection reports each key that is added or removed.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import zlib
@@ -174,7 +172,7 @@ class ScanBuckets:
         self._pending = iter(_list_of(keys))
         self.is_complete = False
 
-    def fill(self) -> Generator[None, None, None]:
+    def fill(self) -> Generator[None]:
         """Distributes all keys to their buckets, in slices. Commands may share the work."""
         while not self.is_complete:
             part = list(islice(self._pending, FILLED_AT_ONCE))

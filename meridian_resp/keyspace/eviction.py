@@ -10,8 +10,6 @@ them would load it again. So a few oversized collections (above a quarter of the
 while they are in use. on_disk.py drops those that no such command uses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ or deleted, so the caller must look up the key. A full index keeps the earliest 
 a sweep of storage when the first item that it has dropped is due, or earlier if it has room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Final
 
@@ -99,7 +97,7 @@ class ExpiryIndex:
             due += self._take(self._order[0], limit - len(due))
         return due
 
-    def prune(self, is_needed: Callable[[int, int, bytes], bool]) -> Generator[None, None, None]:
+    def prune(self, is_needed: Callable[[int, int, bytes], bool]) -> Generator[None]:
         """Removes outdated and repeated items. Only one call may be in progress.
 
         The index may change between the slices.

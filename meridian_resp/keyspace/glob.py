@@ -13,8 +13,6 @@ nothing and `[^]` anything; only the empty pattern matches the empty text; a pat
 than 1000 runs of stars before its end matches nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

@@ -18,24 +18,19 @@ docs/large-collections.md has the costs.
 Some jobs need far more memory than their request and their keys. They pass through a `JobQueue`.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections import deque
 from collections.abc import Callable, Generator, Hashable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from meridian_resp.errors import CommandError, PartlyApplied
 
 if TYPE_CHECKING:
     from storage.group_log import GroupLog
 
-T = TypeVar("T")
 #: Yields after each slice of about half a millisecond, and returns the result.
-Steps = Generator[None, None, T]
-#: A database, which jobs use only as an identity.
-D = TypeVar("D")
+type Steps[T] = Generator[None, None, T]
 
 #: A writer stops waiting for a job after this many checks without progress. Jobs stall if their
 #: clients are paused, or if the writer is a script.
@@ -65,7 +60,7 @@ class NotInMemory(Exception):
     """
 
     def __init__(
-        self, load: Generator[None, None, None], job: Job | None = None, subject: object = None
+        self, load: Generator[None], job: Job | None = None, subject: object = None
     ) -> None:
         super().__init__()
         self.load = load
@@ -80,7 +75,7 @@ class NextTick(NotInMemory):
         super().__init__(None for _ in range(0))
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Runs all slices without a pause."""
     while True:
         try:
@@ -149,7 +144,7 @@ class Job:
         except StopIteration as stop:
             self._set_done()
             self.result = stop.value
-        except (MemoryError, PartlyApplied):
+        except MemoryError, PartlyApplied:
             raise  # the slice may have changed data, so this tick must not be logged
         except Exception as failure:
             # The local variables of the frames may hold a million elements.
@@ -204,8 +199,8 @@ class Job:
         self.refusal = text
 
 
-class Jobs(Generic[D]):
-    """The jobs of a node.
+class Jobs[D]:
+    """The jobs of a node. `D` is a database, which jobs use only as an identity.
 
     Attributes:
         by_name: all jobs, in the order of their first start.
@@ -223,7 +218,7 @@ class Jobs(Generic[D]):
         #: The loads that spare slices have finished in this tick, until they get a waiter.
         self._loaded_at_once: list[Job] = []
 
-    def result(
+    def result[T](
         self,
         name: Hashable,
         places: Sequence[tuple[D, bytes]],

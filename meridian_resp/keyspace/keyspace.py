@@ -12,8 +12,6 @@ Versions are timestamps of a hybrid logical clock: 48 bits of Unix milliseconds 
 counter (Kulkarni et al., "Logical Physical Clocks", 2014).
 """
 
-from __future__ import annotations
-
 import binascii
 from collections.abc import Iterable, Mapping
 from typing import Final

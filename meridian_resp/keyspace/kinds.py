@@ -1,7 +1,5 @@
 """The types of keys, with their numbers on disk and their names."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

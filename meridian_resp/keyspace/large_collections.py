@@ -11,8 +11,6 @@ that need the elements wait for this. After a crash, the removal continues when 
 next used. A large group or consumer of a stream is removed in the same way.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Hashable

@@ -15,8 +15,6 @@ Loading then continues up to 1/32 above the limit.
 Deleted keys do not count. They leave the cache as soon as their tombstones are in storage.
 """
 
-from __future__ import annotations
-
 import sys
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -192,7 +190,7 @@ class MemoryLimit:
         if self._is_cache_searched and self.excess_bytes <= 0:
             self._is_cache_searched = False
 
-    def forget_earlier(self) -> Generator[None, None, None]:
+    def forget_earlier(self) -> Generator[None]:
         """Removes from the cache the keys deleted before the limit was set. Runs between ticks."""
         for shard in range(SHARDS):
             if not self.bytes_max:

@@ -11,8 +11,6 @@ clock that was set back never leads to a version that is used twice. FLUSHDB giv
 new keyspace id, and compaction drops the records of the old one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final

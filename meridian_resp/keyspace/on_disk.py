@@ -14,11 +14,9 @@ A key has a part or is being loaded, never both. Commands that open it wait for 
 their changes would restart it. See docs/large-collections.md.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
@@ -67,10 +65,7 @@ class _Database(Owner, Protocol):
     def may_write(self, key: bytes) -> bool: ...
 
 
-D = TypeVar("D", bound=_Database)
-
-
-class _State(Protocol[D]):
+class _State[D: _Database](Protocol):
     """See `KeyspaceState`."""
 
     store: Store
@@ -87,13 +82,13 @@ class _State(Protocol[D]):
 
 
 @attrs.define
-class _Oversized(Generic[D]):
+class _Oversized[D: _Database]:
     database: D
     key: bytes
     check_at_ms: int
 
 
-class OnDisk(Generic[D]):
+class OnDisk[D: _Database]:
     """The collections of a node that are not in memory, or should not stay there.
 
     Attributes:

@@ -6,8 +6,6 @@ bytes, so loading tells a lost page from a page of zeros. docs/formats/keys-and-
 encoding.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final

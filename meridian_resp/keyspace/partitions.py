@@ -9,8 +9,6 @@ cached until the entry with its last change is applied, and scans merge the unco
 with the engine's records. A node that stops leading a partition drops its `Database`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 

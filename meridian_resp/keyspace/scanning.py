@@ -7,8 +7,6 @@ key that exists during the whole scan is returned, and returned once, unless it 
 created again. That needs all calls to go to the current leader or primary, or to one replica.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random
@@ -272,7 +270,7 @@ def _take(
 
 def walk_in_slices(
     database: Database, visit: Callable[[bytes, int], None], *, skips_damage: bool = False
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Calls `visit(key, type)` for every key, in slices of a fraction of a millisecond.
 
     Other commands run between the slices, so this is not a snapshot. But every key that exists
@@ -306,7 +304,7 @@ def walk_in_slices(
             yield
 
 
-def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
+def _prepare(store: Store, start: bytes) -> Generator[None]:
     """Prepares the store for a scan, in slices.
 
     The number of slices is limited, because concurrent writes may keep adding work.
@@ -319,7 +317,7 @@ def _prepare(store: Store, start: bytes) -> Generator[None, None, None]:
 
 def walk_expiring(
     state: KeyspaceState, wanted_id: int, from_ms: int, only: set[Database] | None = None
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Indexes, in slices, the keys that expire from `from_ms` on or have expiring fields.
 
     `wanted_id` is the keyspace id of a database. SWAPDB may give it to another one meanwhile.

@@ -7,22 +7,17 @@ The CRC-32 of a key selects its shard. Storage has the same order, so loading fi
 the other, and the elements of a shard are neighbours in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
 from itertools import chain
-from typing import TypeVar, Union, overload
+from typing import overload
 from zlib import crc32
-
-V = TypeVar("V")
-T = TypeVar("T")
 
 #: A collection with more keys switches to a `ShardedDict`. Up to this size, the slowest rehash of
 #: a `dict` takes 5 ms (at 87,000 keys).
 PLAIN_KEYS_MAX = 150_000
 
 
-class ShardedDict(MutableMapping[bytes, V]):
+class ShardedDict[V](MutableMapping[bytes, V]):
     """Takes over the dictionary `first`, in constant time. Each key is in one of `parts`."""
 
     __slots__ = ("_count", "_first", "parts")
@@ -49,7 +44,7 @@ class ShardedDict(MutableMapping[bytes, V]):
     @overload
     def get(self, key: bytes, /) -> V | None: ...
     @overload
-    def get(self, key: bytes, default: V | T, /) -> V | T: ...
+    def get[T](self, key: bytes, default: V | T, /) -> V | T: ...
     def get(self, key: bytes, default: object = None, /) -> object:
         part = self._first if key in self._first else self.parts[crc32(key) >> 24]
         return part.get(key, default)
@@ -77,19 +72,19 @@ class ShardedDict(MutableMapping[bytes, V]):
         return made
 
 
-AnyDict = Union[dict[bytes, V], ShardedDict[V]]
+type AnyDict[V] = dict[bytes, V] | ShardedDict[V]
 
 
-def plain(items: AnyDict[V]) -> dict[bytes, V]:
+def plain[V](items: AnyDict[V]) -> dict[bytes, V]:
     """Returns the items as a `dict`, which must not be changed."""
     return items if isinstance(items, dict) else dict(items.items())
 
 
-def parts_of(items: AnyDict[V]) -> list[dict[bytes, V]]:
+def parts_of[V](items: AnyDict[V]) -> list[dict[bytes, V]]:
     return [items] if isinstance(items, dict) else items.parts
 
 
-def free_items(items: AnyDict[V], count: int) -> bool:
+def free_items[V](items: AnyDict[V], count: int) -> bool:
     """Frees up to `count` items of a deleted value; returns whether more may be left."""
     for part in filter(None, parts_of(items)):
         if len(part) > count:
@@ -102,14 +97,14 @@ def free_items(items: AnyDict[V], count: int) -> bool:
 
 
 # The inherited views would look up each key.
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: ShardedDict[V]
 
     def __iter__(self) -> Iterator[V]:
         return chain.from_iterable(part.values() for part in self._mapping.parts)
 
 
-class _Items(ItemsView[bytes, V]):
+class _Items[V](ItemsView[bytes, V]):
     _mapping: ShardedDict[V]
 
     def __iter__(self) -> Iterator[tuple[bytes, V]]:

@@ -1,7 +1,5 @@
 """Reads and shortens a large collection in slices of about half a millisecond."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Final

@@ -9,8 +9,6 @@ stops in it must drop the slot's listings. A new leader or primary must drop all
 the scans that it continues began elsewhere. Any listing may be dropped at any time.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from collections.abc import Iterator

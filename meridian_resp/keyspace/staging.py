@@ -5,8 +5,6 @@ happens in one batch. So after a crash, an error or a promotion during the load,
 old data, and compaction drops the records of the new ids.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.keyspace.database import Database

@@ -1,7 +1,5 @@
 """The interface of the storage engine for the keyspace."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

@@ -1,10 +1,8 @@
 """The elements of a hash, set or sorted set that stays on disk; see on_disk.py."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterator, MutableMapping
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.value_records import NAME_KINDS, named_element, payloads_by_name
 from storage.errors import CorruptionError
@@ -13,7 +11,6 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.collection import ChangedElement, Element
     from meridian_resp.keyspace.stored_elements import StoredElements
 
-V = TypeVar("V")
 
 #: A part has this peak size, which is above all settings for compact encodings.
 PART_COUNT_PEAK: Final = 1 << 64
@@ -26,7 +23,7 @@ _CRC: Final = slice(1, 5)
 _CRC_MAX: Final = 0xFFFFFFFF
 
 
-class StoredDict(MutableMapping[bytes, V]):
+class StoredDict[V](MutableMapping[bytes, V]):
     """Stands for the dictionary of a hash, set or sorted set on disk. It cannot be iterated.
 
     Setting and deleting only count the names. The collection records the changes themselves.

@@ -7,12 +7,10 @@ Applying a change must not fail, so it must not read storage. Handlers read all 
 change, and these stay in memory until the next command.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 from sortedcontainers import SortedDict
 
@@ -28,7 +26,6 @@ if TYPE_CHECKING:
     from storage.group_log import GroupLog
     from storage.records import WriteBatch
 
-T = TypeVar("T")
 #: (key suffix, payload). The payload is None if the element was removed.
 _Change = tuple[bytes, bytes | None]
 #: An element whose key suffix is a number of fixed length: (number, payload).
@@ -264,7 +261,7 @@ class StoredElements:
         yield from self.sorting()
         self._has_waited = True
 
-    def compute(self, name: Hashable, steps: Steps[T]) -> T:
+    def compute[T](self, name: Hashable, steps: Steps[T]) -> T:
         """Runs a job that locks the key; returns its result. Raises NotInMemory."""
         places = [(self.database, self._key)]
         while True:

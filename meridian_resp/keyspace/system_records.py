@@ -3,8 +3,6 @@
 These bytes are on disk; see docs/formats/keys-and-records.md, "System records".
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Final

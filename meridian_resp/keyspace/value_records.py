@@ -12,8 +12,6 @@ The expiry in the header of a record is the time when the key next needs attenti
 expiring fields, this may be the expiry of a field, so the payload has that of the key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterable, Mapping

@@ -6,9 +6,7 @@ dictionary lookup, and the garbage collector has no objects to visit. All other 
 storage only after the tick.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, Union
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
@@ -35,7 +33,7 @@ class Entry:
     fields_due_ms: int = 0
 
 
-Live = Union[bytes, Entry]
+Live = bytes | Entry
 
 #: `Kind.ABSENT` for hot paths. Looking up a member of an enum takes 0.15 us.
 NO_KIND: Final = int(Kind.ABSENT)

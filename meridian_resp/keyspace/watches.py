@@ -16,8 +16,6 @@ Invariant: `watched` of each client matches the table here, and all stale watche
 A cluster does not use this table. There, EXEC compares the results of `watched_version`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 from meridian_resp.keyspace.values import NO_KIND, has_expired_fields, is_living

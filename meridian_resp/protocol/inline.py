@@ -9,8 +9,6 @@ As in Redis, vertical tab and form feed separate arguments and may follow a clos
 not end an unquoted argument.
 """
 
-from __future__ import annotations
-
 import re
 
 # Possessive quantifiers (`*+`) prevent that a backslash is matched as an ordinary character after

@@ -13,8 +13,6 @@ Sources: IEEE 754 extended precision in the Intel 64 manual, volume 1, 4.2.2; st
 C11 (7.22.1.3, 7.21.6.1).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

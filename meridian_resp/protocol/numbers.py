@@ -5,8 +5,6 @@ sign, leading zeros or spaces. Doubles are printed with 17 significant digits an
 `strtod`, without surrounding spaces. For INCRBYFLOAT see `long_doubles`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -11,11 +11,9 @@ Sources: the RESP3 specification (github.com/redis/redis-specifications, protoco
 replies of redis-server 7.0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Final, Union
+from typing import Final
 
 from meridian_resp.protocol.numbers import format_double
 
@@ -141,21 +139,21 @@ class Parts:
         self.pieces = pieces
 
 
-Reply = Union[
-    bytes,
-    None,
-    NullArray,
-    Array,
-    Map,
-    BulkMap,
-    SetReply,
-    BulkSet,
-    Double,
-    Boolean,
-    Verbatim,
-    Push,
-    Parts,
-]  # a Union, because some names are defined later
+Reply = (
+    bytes
+    | None
+    | NullArray
+    | Array
+    | Map
+    | BulkMap
+    | SetReply
+    | BulkSet
+    | Double
+    | Boolean
+    | Verbatim
+    | Push
+    | Parts
+)
 
 
 def simple(text: str) -> bytes:

@@ -4,8 +4,6 @@ The limits and messages are those of Redis 7.0 (`server.h`, `networking.c`), bec
 libraries compare them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import attrs

@@ -39,8 +39,6 @@ of a small virtual machine, 2026-11-22):
     strict parser alone: SET; inline PING    2.5; 2.6
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from itertools import chain

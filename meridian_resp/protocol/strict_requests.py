@@ -17,8 +17,6 @@ Parsing takes about 1 us per command and 0.4 us per argument. The chunks of a lo
 and joined once. No memory is allocated for an announced length.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NoReturn
 

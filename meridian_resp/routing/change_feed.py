@@ -8,8 +8,6 @@ Leaders keep no state about keys or clients, so nothing is handed over. Instead,
 all keys whenever it loses a route. See docs/protocols/forwarding.md.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.routing.messages import Changed, Subscribe, Subscribed

@@ -8,8 +8,6 @@ A node is also a peer of itself, without a link. So a delayed request takes the 
 whichever node becomes its leader.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

@@ -14,8 +14,6 @@ same effect on every node are accepted (`is_portable`). The sender has checked t
 its client, except for the commands that scripts call.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, deque
 from contextlib import suppress

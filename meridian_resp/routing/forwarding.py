@@ -16,8 +16,6 @@ the long ones, which then wait for a leader.
 charges of a client's pending requests exceed `CLIENT_BYTES_MAX`, its input is not read.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Final, NoReturn
 

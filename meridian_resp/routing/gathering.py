@@ -3,11 +3,9 @@
 Each part is atomic and has the consistency level of the command. The whole is not atomic.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -50,7 +48,6 @@ if TYPE_CHECKING:
     #: Runs a command in partitions, and returns their replies. Raises CommandError.
     Ask = Callable[[list[MapPartition], list[bytes]], Awaitable[list[bytes]]]
 
-T = TypeVar("T")
 
 #: Commands whose keys may have several slots.
 SPLIT_COMMANDS: Final = frozenset(
@@ -198,7 +195,7 @@ class Gathering:
             raise CommandError(NOT_SERVED)
         return partial(self._gather, _contents, session, spec, arguments, level, partitions)
 
-    async def _gather(
+    async def _gather[T](
         self,
         gather: Callable[[Ask, list[MapPartition], list[bytes]], Awaitable[T]],
         session: Session,

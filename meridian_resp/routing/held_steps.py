@@ -1,7 +1,5 @@
 """Steps of a running command that wait until the data that it has read is committed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import trio
@@ -46,7 +44,7 @@ class HeldTransfer:
         if not self._refusal:
             try:
                 self._hold_reply()
-            except (RunAgain, CommandError):
+            except RunAgain, CommandError:
                 raise CommandError(TRANSFER_ENDED) from None
         elif self._partition.is_closed:
             self._hold_reply()

@@ -1,7 +1,5 @@
 """The messages on a data connection; see docs/protocols/forwarding.md."""
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, Final, Literal
 

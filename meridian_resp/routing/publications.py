@@ -9,8 +9,6 @@ queued behind a commit. Scripts, notifications and transactions from other nodes
 slow node misses messages once its queue is full.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import TYPE_CHECKING, Final

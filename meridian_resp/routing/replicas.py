@@ -8,8 +8,6 @@ The core changes only before the first command of a tick and in `commit`. `refre
 both, so no command sees a partition that the core no longer serves.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from functools import partial

@@ -9,8 +9,6 @@ their versions from the leader, and EXEC compares them there, so it also works a
 leader. gathering.py has the commands that need several leaders.
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from contextlib import suppress
 from functools import partial
@@ -543,7 +541,7 @@ class RoutedCommands:
         if session.queue is not None and not session.queue_error:
             try:
                 forwarded = self._route_transaction(context, session.queue)
-            except (CommandError, StorageError):
+            except CommandError, StorageError:
                 give_up(context)
                 raise
             if forwarded is not None:

@@ -3,8 +3,6 @@
 The cluster map says which partition has a slot, and the replication core which node leads it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cluster.identity import NodeId

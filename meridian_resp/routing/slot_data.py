@@ -1,7 +1,5 @@
 """Describes this node's data to the control plane; implements `DataPort`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Lua scripts: the runtime, the libraries that scripts use, and the commands."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Modules of this package that declare commands.

@@ -7,8 +7,6 @@ A stored library may no longer load, for example after an upgrade. It then has n
 Clients can add no other library meanwhile, because the names of their functions could be the same.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """EVAL, EVALSHA, FCALL, their read-only forms, and SCRIPT."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.declarations import ON_ALL_NODES

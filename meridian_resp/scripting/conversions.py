@@ -5,16 +5,14 @@ status, an array for an array, and in RESP3 also `{map = ...}`, `{set = ...}`, `
 `{big_number = ...}` and `{verbatim_string = {format = ..., string = ...}}`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Union
+from typing import Any, Final
 
 import hiredis
 
 #: Creates a Lua table from a sequence or a dict.
-MakeTable = Callable[[Union[Iterable[object], Mapping[object, object]]], object]
+MakeTable = Callable[[(Iterable[object] | Mapping[object, object])], object]
 
 _LINE_END: Final = b"\r\n"
 #: Finds elements other than bulk strings, integers and arrays, and strings that look like them.

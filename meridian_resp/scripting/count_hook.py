@@ -10,8 +10,6 @@ still runs, and may call a command or switch coroutines. The second hook therefo
 calls and returns.
 """
 
-from __future__ import annotations
-
 import ctypes
 from ctypes import c_char_p, c_int, c_void_p
 from typing import TYPE_CHECKING, Any, Final

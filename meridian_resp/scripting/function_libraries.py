@@ -4,8 +4,6 @@ Cluster clients send each change to every node, but all nodes share their librar
 cluster node it is not an error to load the same code again, or to delete a missing library.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.errors import BUSY, CommandError

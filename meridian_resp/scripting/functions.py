@@ -1,7 +1,5 @@
 """FUNCTION and its subcommands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from cluster.metadata.libraries import CODE_BYTES_MAX

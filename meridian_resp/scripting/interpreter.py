@@ -13,8 +13,6 @@ Two more rules protect the memory of the process:
   coroutine, which may be freed by then. So no traceback may refer to the arguments of a call.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from contextlib import suppress
@@ -252,7 +250,7 @@ class Interpreter:
         try:
             result = self._load_library(without_tail_calls(source))
             self._require_room()
-        except (lua51.LuaMemoryError, Raised):
+        except lua51.LuaMemoryError, Raised:
             self.is_exhausted = True
             raise Failure(OUT_OF_MEMORY) from None
         except lua51.LuaError:

@@ -6,8 +6,6 @@ nodes have the new map. A node that enters a cluster moves the libraries of its 
 the map.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ A script runs completely within one tick, so all its writes are in one batch of 
 written data. If it writes more than `transaction-size-max-bytes`, it ends and its tick is undone.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import math

@@ -9,8 +9,6 @@ Other tail calls must stay, because scripts may use them for deep recursion. So 
 `redis` are changed, and calls of aliases to which the source assigns nothing else.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -9,8 +9,6 @@
 | `indexes`, `operations` | all indexes of a node; what each command does with them |
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Modules of this package that declare commands.

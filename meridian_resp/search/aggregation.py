@@ -1,12 +1,10 @@
 """The stages of FT.AGGREGATE. Each takes all rows and returns new ones."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import product
-from typing import Final, TypeAlias, Union
+from typing import Final
 
 import attrs
 
@@ -27,7 +25,7 @@ _SORTED_BY_DEFAULT: Final = 10
 _SAMPLE_MAX: Final = 1000
 
 #: Returns a random number from 0 to below its argument.
-Draw: TypeAlias = Callable[[int], int]
+type Draw = Callable[[int], int]
 
 
 def property_name(given: bytes) -> bytes:
@@ -311,4 +309,4 @@ class Group:
         return product(*choices)
 
 
-Stage = Union[Apply, Arrange, Group, Fold, Unfold]
+Stage = Apply | Arrange | Group | Fold | Unfold

@@ -1,7 +1,5 @@
 """Reads the arguments of FT commands, and limits their work."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Declares the FT commands. operations.py implements them."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

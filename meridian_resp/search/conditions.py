@@ -1,7 +1,5 @@
 """Builds the leaves of a query: tags, ranges, circles and patterns."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """FT.CONFIG, the older form of CONFIG for the options of search."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

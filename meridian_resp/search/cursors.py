@@ -1,7 +1,5 @@
 """The cursors of FT.AGGREGATE. A cursor has the remaining rows of a finished result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 As in RediSearch, a time or format that cannot be converted gives None.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
@@ -70,7 +68,7 @@ def parse_time(given: bytes, layout: bytes) -> float | None:
 def _date(seconds: float) -> datetime | None:
     try:
         return _EPOCH + timedelta(seconds=int(seconds))
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return None
 
 

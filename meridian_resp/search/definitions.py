@@ -1,7 +1,5 @@
 """The stored form of a definition; see docs/formats/keys-and-records.md, "System records"."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 
@@ -28,7 +26,7 @@ def decode_stored(data: bytes) -> Stored:
     """A malformed definition has no arguments. It can be dropped, and affects no other."""
     try:
         return msgspec.msgpack.decode(data, type=Stored)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return Stored(())
 
 

@@ -1,7 +1,5 @@
 """HIGHLIGHT and SUMMARIZE: marks the words of a query in a text, and cuts out their passages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -6,12 +6,10 @@ result never has content that does not match. If it no longer matches, or now ha
 the next match is added too. So no unchanged document is missing before the last one of a page.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Sequence
 from itertools import groupby, islice
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -40,7 +38,7 @@ _PART_TAGS: Final = 2000
 _PART_BYTES: Final = 1 << 20
 
 #: Returns the index when it has all earlier changes.
-Current: TypeAlias = Callable[[], Steps[Index]]
+type Current = Callable[[], Steps[Index]]
 
 
 class Part(msgspec.Struct, array_like=True, gc=False):

@@ -1,7 +1,5 @@
 """The expressions of APPLY and FILTER in FT.AGGREGATE."""
 
-from __future__ import annotations
-
 import math
 import operator
 import re
@@ -9,7 +7,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import partial
 from itertools import chain, islice
 from types import GeneratorType
-from typing import Any, Final, NoReturn, TypeAlias, cast
+from typing import Any, Final, NoReturn, cast
 
 import attrs
 
@@ -22,10 +20,10 @@ from meridian_resp.search.points import distance_m, point
 from meridian_resp.search.words import unescape
 
 #: A value in a row of a result.
-Value: TypeAlias = bytes | float | list[bytes | float] | None
+type Value = bytes | float | list[bytes | float] | None
 Values = Mapping[bytes, Value]
 #: A function that may take long yields the steps of each piece of its work.
-_Costs: TypeAlias = Generator[int, None, Value]
+type _Costs = Generator[int, None, Value]
 
 _BYTES_MAX: Final = 64 << 10
 _TOKENS_MAX: Final = 1024
@@ -227,7 +225,7 @@ class _Skip:
     condition: bool | None = None
 
 
-_Program: TypeAlias = list[_Call | _Read | _Skip]
+type _Program = list[_Call | _Read | _Skip]
 
 
 @attrs.frozen

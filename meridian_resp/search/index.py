@@ -8,8 +8,6 @@ One generator does this work. Waiting queries and a background task take turns t
 must do so within a tick, because a read may delete what has expired.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ Only the definitions are durable. An `Index` is like a cache: it may be closed a
 built again when it is needed. That is how flushes, swaps and changes of the leader are handled.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections import OrderedDict, deque

@@ -5,11 +5,9 @@ and one that combines their results. In a cluster, the client's node sends the c
 leaders of all partitions, with the digest of the definition in place of the name of the index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -41,7 +39,6 @@ if TYPE_CHECKING:
     from meridian_resp.scripting.library_store import LibraryStore
     from meridian_resp.session.context import AskPartitions, Context
 
-T = TypeVar("T")
 _Sources = Mapping[str, bytes]
 
 #: Steps of a query: about a minute, and in a transaction or script about a fifth of a second.
@@ -304,7 +301,7 @@ class Operations:
             return Budget(ATOMIC_STEPS_MAX, _TOO_LONG_ATOMIC)
         return Budget(steps_max, _TOO_LONG)
 
-    def _cover(
+    def _cover[T](
         self,
         definition: Definition,
         local: Callable[[Database], Steps[list[T]]],
@@ -344,7 +341,7 @@ class Operations:
             for data in await asked():
                 try:
                     results.append(result := msgspec.msgpack.decode(data, type=kind))
-                except (ValueError, RecursionError):  # msgspec raises more than `DecodeError`
+                except ValueError, RecursionError:  # msgspec raises more than `DecodeError`
                     raise CommandError(MALFORMED_REPLY) from None
                 if isinstance(result, Part):
                     memory.hold(sum([row.size_bytes for row in result.rows]))
@@ -379,7 +376,7 @@ class Operations:
 
         return self._cover(definition, local, Status, finish)
 
-    def _reader(
+    def _reader[T](
         self, definition: Definition, read: Callable[[Current, Budget], Steps[list[T]]]
     ) -> tuple[Callable[[Database], Steps[list[T]]], Budget]:
         """Returns `local` for `_cover`, and the budget that it shares with `finish`."""
@@ -450,7 +447,7 @@ class Operations:
             lambda parts: self._until(until_ms, finish(parts)),
         )
 
-    def _until(self, until_ms: int, steps: Steps[T]) -> Steps[T]:
+    def _until[T](self, until_ms: int, steps: Steps[T]) -> Steps[T]:
         """Runs steps, but not beyond a time. 0 means no limit."""
         try:
             while not until_ms or self._context.now_ms <= until_ms:
@@ -509,7 +506,7 @@ async def _drop_in_cluster(confirmation: Later, drop: Callable[[], Awaitable[Rep
         raise CommandError(f"UNKNOWN Some documents may have been deleted: {cause}") from None
 
 
-async def _in_turns(context: Context, steps: Steps[T]) -> T:
+async def _in_turns[T](context: Context, steps: Steps[T]) -> T:
     while True:
         try:
             next(steps)

@@ -1,7 +1,5 @@
 """Points on the earth, as (longitude, latitude)."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Final

@@ -5,13 +5,11 @@ None if any key may. `filter` decides, and needs only the records. So a query ta
 in one slice, and is not affected by later changes of the table.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Sequence
-from typing import Final, TypeAlias, Union
+from typing import Final
 
 import attrs
 
@@ -32,7 +30,7 @@ _GAP_WORDS: Final = 100
 #: Estimated memory of the position of a word in a list.
 _POSITION_BYTES: Final = 40
 
-Candidates: TypeAlias = list[Collection[bytes]] | None
+type Candidates = list[Collection[bytes]] | None
 
 
 class Plan:
@@ -311,7 +309,7 @@ class Maybe:
         return records
 
 
-Node = Union[Check, Words, Pattern, Near, All, Either, Not, Maybe]
+Node = Check | Words | Pattern | Near | All | Either | Not | Maybe
 EVERYTHING: Final = All(())
 NOTHING: Final = Either(())
 

@@ -1,7 +1,5 @@
 """Extracts the indexed values of a hash or JSON document."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterator, Mapping
@@ -129,7 +127,7 @@ def extract(
             _check_size(key, size + sum(map(_text_bytes, found)))
         try:
             cell = (yield from _cell(schema, field, found, budget)) if found else None
-        except (ValueError, OverflowError, struct.error):
+        except ValueError, OverflowError, struct.error:
             problem = f"Invalid {field.type.name.lower()} value for field `{shown(field.name)}`"
             return left_out(schema, key, content, problem)
         cells.append(cell)

@@ -1,7 +1,5 @@
 """Parses the arguments of FT.SEARCH and FT.AGGREGATE."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """The rows of a result: their order, and their encoding in replies."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The definition of an index, parsed from the arguments of FT.CREATE."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import Final

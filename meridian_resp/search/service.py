@@ -1,7 +1,5 @@
 """Connects indexes with a node. It does nothing until there is an index."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
@@ -76,7 +74,7 @@ class Search:
     def replace(self, encoded: bytes) -> None:
         try:
             sources = msgspec.msgpack.decode(encoded, type=dict[str, bytes])
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise CommandError("ERR The definitions of the indexes are malformed") from None
         self._context.keyspace.numbered.indexes.set(check_sizes(sources))
         self.follow()

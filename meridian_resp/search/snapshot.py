@@ -1,7 +1,5 @@
 """The records that a query checks, and their scores."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Collection, Iterator

@@ -6,8 +6,6 @@ the operands up to the next `-`, `~` or `"`. The other exceptions are results of
 the grammar of RediSearch. The parser returns None for a part that has only stop words.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ its record is being replaced. That is harmless, because the lists only select ca
 query checks each of their records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Exact distances between vectors. NumPy is imported with the first query that needs it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 
@@ -24,10 +22,10 @@ def distances(field: Field, target: bytes, records: Sequence[Record]) -> dict[by
     layout = "<" + VECTOR_CODES[options.type]
     precision = numpy.float64 if options.type == "FLOAT64" else numpy.float32
     with numpy.errstate(all="ignore"):
-        rows = numpy.frombuffer(b"".join([target, *[vector for _, vector in pairs]]), layout)
+        numbers = numpy.frombuffer(b"".join([target, *[vector for _, vector in pairs]]), layout)
         if options.type == "BFLOAT16":
-            rows = (rows.astype(numpy.uint32) << 16).view(numpy.float32)
-        rows = rows.reshape(len(pairs) + 1, options.dimensions).astype(numpy.float64)
+            numbers = (numbers.astype(numpy.uint32) << 16).view(numpy.float32)
+        rows = numbers.reshape(len(pairs) + 1, options.dimensions).astype(numpy.float64)
         if options.metric == "COSINE" and options.type == "FLOAT64":
             # The norms could overflow or underflow. Scaling by a power of two keeps the angles.
             _, exponents = numpy.frexp(numpy.abs(rows).max(axis=1, keepdims=True))

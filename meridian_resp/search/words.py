@@ -1,7 +1,5 @@
 """Divides text into words, by the rules of RediSearch, and finds their stems."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache, lru_cache

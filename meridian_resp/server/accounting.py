@@ -4,8 +4,6 @@ The plain path of dispatch calls nothing here. Dispatch adds each command to `to
 `end_tick` counts all calls of the tick at once (session/runnable.py).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.commands.server.monitor import format_monitor_line

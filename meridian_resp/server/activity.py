@@ -3,8 +3,6 @@
 The server keeps this history, so the page also shows what happened before it was opened.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -5,8 +5,6 @@ Only the timeout notices the end of a client on another node. Nothing is written
 nothing behind. transfer/backups.py has the commands.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Final
 

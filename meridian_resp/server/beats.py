@@ -7,8 +7,6 @@ otherwise a task does. Ten wake-ups per second take 0.4 % of a core, so a server
 wakes less often.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

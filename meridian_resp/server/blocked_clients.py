@@ -8,8 +8,6 @@ command. A BLMOVE that is served in this way can make further keys ready.
 Invariant: `Database.awaited` has exactly the keys that have a queue here.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import weakref

@@ -8,8 +8,6 @@ Writes from earlier in the tick are logged only when the tick ends. Clients whos
 depend on those writes therefore wait until the script ends.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

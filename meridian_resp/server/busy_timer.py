@@ -10,8 +10,6 @@ The timer also counts CPU time in the kernel. Copying a large log entry in memor
 its time there, in page faults.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 from contextlib import contextmanager

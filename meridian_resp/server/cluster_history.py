@@ -5,8 +5,6 @@ leader. The file (docs/formats/cluster-journal.md) is not fsynced. Nothing depen
 damaged lines are skipped and write errors are only logged.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -131,7 +129,7 @@ def _decode(data: bytes) -> Event | None:
     """Returns None if the line is damaged."""
     try:
         line = msgspec.json.decode(data, type=_Line)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     event = Event(line.time_ms, line.text)
     return event if line.crc32c in (None, _checksum(event)) else None

@@ -4,8 +4,6 @@ They are created on demand from frozen statistics, so the cluster package does n
 prometheus_client. A server without a cluster has none of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 

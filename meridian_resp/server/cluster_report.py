@@ -1,7 +1,5 @@
 """The cluster state of a node for `/status` and `/metrics`, taken from `ClusterPort` on demand."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 

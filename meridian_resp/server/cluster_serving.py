@@ -9,8 +9,6 @@ Changes of the map and broken links may be reported between two ticks. Then a ti
 because replies and messages are sent only at the end of a tick.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

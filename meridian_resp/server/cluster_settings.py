@@ -1,7 +1,5 @@
 """Passes changes made by CONFIG SET to the control plane, which has its own copy of options."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from cluster.requests import ScaleSuspicions, SetClientPort

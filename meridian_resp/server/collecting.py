@@ -1,7 +1,5 @@
 """Collects the statistics of the server from its parts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

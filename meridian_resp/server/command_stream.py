@@ -6,8 +6,6 @@ transaction. Both happen only between `start` and `stop`, so a server without re
 extra work. transfer/propagation.py chooses the commands.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -4,8 +4,6 @@ The modules are imported when the table is built, so importing one command modul
 the others.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from importlib import import_module

@@ -4,8 +4,6 @@ The plain path of dispatch checks only the flag `is_plain`, which is updated whe
 changes. The state of a session is summarized in `session.is_plain`, which is also set here.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp import errors

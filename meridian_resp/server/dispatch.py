@@ -8,8 +8,6 @@ dictionary lookup, the arity check, the handler and its effects. Any other state
 of a session has only the commands that its user may call with any arguments.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Final

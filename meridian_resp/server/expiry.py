@@ -24,8 +24,6 @@ up to `_EXTRA_S_MAX`. If a long tick has delayed the cycle, removed ranges get e
 length of that delay.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Container, Generator
@@ -87,9 +85,9 @@ class Expiry:
         self._settings = settings
         self._monotonic = monotonic
         self._has_all_keys = has_all_keys
-        self._sweep: Generator[None, None, None] | None = None
+        self._sweep: Generator[None] | None = None
         keyspace.expiry_index.ask_for_sweep()
-        self._pruning: Generator[None, None, None] | None = None
+        self._pruning: Generator[None] | None = None
         #: The smallest size of each index since it was last pruned.
         self._pruned_sizes = {keyspace.state.field_index: 0, keyspace.expiry_index: 0}
         #: Set by DEBUG SET-ACTIVE-EXPIRE.
@@ -233,7 +231,7 @@ class Expiry:
         self._pruning = None
         return False
 
-    def _pruning_steps(self, index: ExpiryIndex) -> Generator[None, None, None]:
+    def _pruning_steps(self, index: ExpiryIndex) -> Generator[None]:
         state = self._keyspace.state
         for _ in index.prune(partial(self._is_needed, index is state.field_index)):
             if state.keeps_expired:
@@ -356,6 +354,6 @@ class Expiry:
             keyspace.apply()
         return self._sweep is not None
 
-    def _sweep_from(self, from_ms: int, only: set[Database] | None) -> Generator[None, None, None]:
+    def _sweep_from(self, from_ms: int, only: set[Database] | None) -> Generator[None]:
         for keyspace_id in [one.keyspace_id for one in self._keyspace.databases if one.expiring]:
             yield from walk_expiring(self._keyspace.state, keyspace_id, from_ms, only)

@@ -5,8 +5,6 @@ have a part of a command. They must reach neither the log nor a client. The proc
 without cleanup, as after kill -9. Redis also ends when an allocation fails.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -12,8 +12,6 @@ cancelled, connections that wait for a request end at once; a response that is b
 `_SEND_S` more.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Mapping, Sequence
@@ -128,7 +126,7 @@ class HttpEndpoint:
                 await connection.send(_Page(503, b"too many connections\n"), is_last=True)
             else:
                 await self._serve_requests(connection)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the peer closed the connection
         except Exception:
             logger.exception("Internal error in an HTTP connection")

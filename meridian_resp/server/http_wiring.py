@@ -1,7 +1,5 @@
 """Connects the HTTP endpoint to a node."""
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ the clock. Connections have the small `Connection` protocol of `session.py`, whi
 `socket.socket` implements.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
@@ -122,7 +120,7 @@ class SystemIo:
         """See `Io.unregister`. The socket may already be closed."""
         try:
             self._epoll.unregister(number)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
 
     def unsent_bytes(self, number: int) -> int:

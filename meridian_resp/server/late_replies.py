@@ -6,8 +6,6 @@ and the time that its replies wait is added to the durations of all requests of 
 A forwarded request is timed only by the node of its client. The leader counts it as `forwarded`.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

@@ -6,8 +6,6 @@ open until the kernel has sent its output, and its input is discarded meanwhile.
 sent but lost in the network can still be lost in a reset.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.server.io import READABLE, Io
@@ -39,7 +37,7 @@ class Lingering:
             try:
                 if unsent and (_discard_input(connection) or unsent != before):
                     active_s = now_s
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 unsent = 0
             if unsent and now_s - active_s < _STALL_S:
                 self.connections[connection] = unsent, active_s

@@ -1,7 +1,5 @@
 """Accepts client connections, and pauses listeners after an error."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 
@@ -59,7 +57,7 @@ class Listeners:
         for _ in range(ACCEPTS_PER_TICK):
             try:
                 connection, peer, own = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):  # any peer can cause the latter
+            except BlockingIOError, ConnectionAbortedError:  # any peer can cause the latter
                 return
             except OSError as failure:
                 # Usually there are too many open files. The socket stays ready, so the listener is

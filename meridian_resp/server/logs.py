@@ -1,7 +1,5 @@
 """The log of the process: one line per event, to standard output or to `logfile`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -6,8 +6,6 @@ killed, its slices are dropped and its task is cancelled. After a reset of the c
 read in slices is dropped, and only if no command waits behind it.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import math
@@ -15,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final, Protocol, Union
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 import trio
@@ -76,7 +74,7 @@ class Load:
     """
 
     session: Session
-    steps: Generator[None, None, None]
+    steps: Generator[None]
     job: Job | None
     subject: object
     number: int
@@ -109,7 +107,7 @@ class Wait:
     refusal: bytes | None = None
 
 
-_Work = Union[Slices, Load]
+_Work = Slices | Load
 
 
 class LongCommands:

@@ -1,18 +1,14 @@
 """Metrics without labels: one row each, with its name, kind, description and source."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from attrs import frozen
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from meridian_resp.session.statistics import ServerStatistics
 from storage import StorageStatistics
-
-Source = TypeVar("Source")
 
 
 class MetricKind(enum.Enum):
@@ -21,7 +17,7 @@ class MetricKind(enum.Enum):
 
 
 @frozen
-class MetricRow(Generic[Source]):
+class MetricRow[Source]:
     """A metric. The name of a counter ends in `_total`; units are seconds and bytes."""
 
     name: str

@@ -11,8 +11,6 @@ so `render_metrics` formats the page in slices and lets other tasks run in betwe
 still from the same moment, since they are read before the first slice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate

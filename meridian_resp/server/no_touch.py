@@ -4,8 +4,6 @@ A lookup moves a key to the `hot` generation of the cache (keyspace/database.py)
 after the read, so that the lookups of other clients need no check.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.key_extraction import keys_of

@@ -4,12 +4,10 @@
 implements `ServerPort`. Its methods only call the responsible part.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -89,8 +87,6 @@ logger = logging.getLogger(__name__)
 _TENTH_S: Final = 0.1
 #: How long commands wait for the map after a restart, at most.
 _STARTING_S: Final = 20.0
-
-T = TypeVar("T")
 
 
 def open_keyspace(engine: Engine, settings: Settings, now_ms: int) -> Keyspace:
@@ -540,7 +536,7 @@ class Node:
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)
 
-    async def compute(self, work: Callable[[], T]) -> T:
+    async def compute[T](self, work: Callable[[], T]) -> T:
         return await run_in_thread(work)
 
     def set_active_expiry(self, is_enabled: bool) -> None:

@@ -4,8 +4,6 @@ Each client needs a descriptor, and so does each table, because a memory map of 
 Storage comes first: without a free descriptor it can neither flush nor begin a log segment.
 """
 
-from __future__ import annotations
-
 import logging
 import resource
 from collections.abc import Callable

@@ -10,8 +10,6 @@ waits for keys, because the end of its input arrives only after all its data. Ot
 that has left would stay blocked, and its pop would remove an element.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

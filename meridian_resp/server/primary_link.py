@@ -6,15 +6,13 @@ possible at any moment. The stored position exists only while the data is a copy
 can follow its stream. docs/replicas.md describes the behaviour.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 import attrs
 import trio
@@ -47,7 +45,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _RETRY_S: Final = 1.0
 #: After data that cannot be applied, the pause doubles up to this: each attempt costs a snapshot.
@@ -493,7 +490,7 @@ def _next_keys(
     return keys
 
 
-async def _in_thread(call: Callable[..., T], *arguments: object) -> T:
+async def _in_thread[T](call: Callable[..., T], *arguments: object) -> T:
     """Never abandons the thread, because the descriptors that it uses are closed afterwards.
 
     If no thread can be started, it retries for `_THREAD_WAIT_S`: a file operation may soon free

@@ -13,8 +13,6 @@ could be reused by new connections.
 If appending to the log fails, the keyspace undoes the tick, and all its replies become errors.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 from collections import deque

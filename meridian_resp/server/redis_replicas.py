@@ -10,8 +10,6 @@ stream goes on for `repl-backlog-ttl` after the last replica has left. A cluster
 the file. docs/redis-replicas.md describes the behaviour.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ Each tick writes the position in the stream with its changes. So after a crash, 
 exactly which commands the data has. Any error undoes the tick: no write to a key is ever skipped.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterable, Iterator

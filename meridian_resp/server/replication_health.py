@@ -1,7 +1,5 @@
 """Finds the partitions that are unserved or have too few copies, and logs when that changes."""
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ The log already makes writes durable. A flush shortens the recovery at the next 
 runs at a time, in a task owned by `run`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ changing its client. Otherwise they run as in a transaction: no command waits, a
 in the batch of the tick.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from cluster.slots import slot_of

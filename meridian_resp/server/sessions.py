@@ -1,7 +1,5 @@
 """The registry of connected clients, with a limit on their number."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from meridian_resp.config.settings import Settings

@@ -1,7 +1,5 @@
 """SIGTERM and SIGINT: the first one stops the server gracefully, and a second ends the process."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

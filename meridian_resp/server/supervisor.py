@@ -4,8 +4,6 @@ systemd passes the address of a datagram socket in NOTIFY_SOCKET to units with `
 unit is started when READY=1 arrives, and `systemctl status` shows STATUS.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import time

@@ -12,8 +12,6 @@ OpenSSL works on memory buffers. On a socket, one call could run for as long as 
 records without data.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Builds the TLS context for clients from the `tls-*` options, also after CONFIG SET."""
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl
@@ -112,7 +110,7 @@ def _new_context(protocol: int, settings: Settings) -> ssl.SSLContext:
     if settings.tls_ciphers:
         try:
             context.set_ciphers(settings.tls_ciphers)
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise OSError(f"tls-ciphers selects no cipher: {settings.tls_ciphers}") from None
     return context
 

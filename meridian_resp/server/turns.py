@@ -9,8 +9,6 @@ that the engine requests, one of them continues. Pausing all clients would mostl
 send few requests.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Applies changes of users to connected clients, before any further command runs."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.access_checks import refuse_request

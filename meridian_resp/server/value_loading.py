@@ -7,8 +7,6 @@ pauses until there is room. So loading stays near the limit, however much data i
 A partition that this node leads in place of its preferred leader is loaded only after a minute.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import trio

@@ -1,7 +1,5 @@
 """The denied commands and failed logins that ACL LOG shows."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ memory. Everything except `request` returns immediately with what this node know
 until the metadata log has committed the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 

@@ -5,11 +5,9 @@ effects, time and session of the running command. Everything else of the server 
 through the narrow `ServerPort`, so handlers do not import the server.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from cluster.overview import Event
 from meridian_resp.errors import CommandError
@@ -40,8 +38,6 @@ if TYPE_CHECKING:
     AskPartitions = Callable[
         [Session, CommandSpec, list[bytes]], Callable[[], Awaitable[list[bytes]]]
     ]
-
-T = TypeVar("T")
 
 
 class MissObserver(Protocol):
@@ -149,7 +145,7 @@ class ServerPort(Protocol):
     async def sleep(self, seconds: float) -> None:
         """For `Later` work."""
 
-    async def compute(self, work: Callable[[], T]) -> T:
+    async def compute[T](self, work: Callable[[], T]) -> T:
         """Runs a long computation on immutable values in a thread; for `Later` work."""
 
     def sessions(self) -> Iterable[Session]:

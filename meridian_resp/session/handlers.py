@@ -5,8 +5,6 @@ The `@command` decorator attaches a frozen `Command` to the handler. `build_tabl
 the import order. Only the server calls handlers; sessions and commands see the `CommandSpec`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

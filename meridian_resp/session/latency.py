@@ -4,8 +4,6 @@ As in Redis, an event has at most one sample per second, the slowest one, and th
 are kept. Callers pass the time, and compare durations with `threshold_ms` before calling `add`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -5,8 +5,6 @@ same events for all commands. While notifications are enabled, all commands run 
 (server/dispatch.py), which records the running command in the context.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -8,12 +8,10 @@ NO_MULTI). `WaitForKeys` is for blocking commands: the handler runs again with t
 whenever one of the keys has changed.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final, Union
+from typing import Final
 
 import attrs
 
@@ -114,7 +112,7 @@ class WaitForKeys:
     needs_keys: bool = False
 
 
-Outcome = Union[Reply, Slices, Later, WaitForKeys]
+Outcome = Reply | Slices | Later | WaitForKeys
 
 
 def run_to_end(outcome: Slices) -> Reply:

@@ -5,8 +5,6 @@ names, so `rename-command` does not affect them. They are evaluated when a comma
 so a rule for a category also covers the commands that a later version adds to it.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import re

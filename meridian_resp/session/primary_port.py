@@ -1,7 +1,5 @@
 """What commands know about the primary of a server that is a replica."""
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING, Protocol
 

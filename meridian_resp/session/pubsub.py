@@ -5,8 +5,6 @@ subscribers, and are sent at the end of the tick. If the tick cannot be logged t
 because a transaction may have published changes that were undone.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final, NamedTuple
 

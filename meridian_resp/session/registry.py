@@ -7,8 +7,6 @@ that executes the command.
 The structure follows `src/commands/*.json` of Redis 7; the texts are our own.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
@@ -218,7 +216,7 @@ def all_categories(flags: Flag, declared: Sequence[str]) -> tuple[str, ...]:
 S_co = TypeVar("S_co", bound=CommandSpec, covariant=True)
 
 
-class CommandTable(Generic[S_co]):
+class CommandTable(Generic[S_co]):  # noqa: UP046 - the new syntax would infer invariance
     """All commands by lower-case name. Subcommands are in their containers."""
 
     def __init__(self, specs: Sequence[S_co]) -> None:

@@ -11,8 +11,6 @@ A reply is pending in two cases:
   `hold_tick` queues one `PendingReply` in place of all replies of the tick.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import filterfalse

@@ -6,8 +6,6 @@ few bytes of the request can add a megabyte to the reply.
 The commands of a script have a fixed limit instead, and the script ends if one exceeds it.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Final
 

@@ -7,8 +7,6 @@ all commands while the threshold of SLOWLOG or LATENCY is below 2 ms. On a clust
 includes the time that the reply waits (server/late_replies.py).
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The interfaces to Lua scripts and functions for commands."""
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING, Protocol
 

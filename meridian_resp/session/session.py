@@ -3,8 +3,6 @@
 A session is passive: the reactor reads and sends for it, and dispatch executes its commands.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -5,8 +5,6 @@ arguments need little memory. Callers pass the time, and compare durations with 
 before calling `add`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import islice

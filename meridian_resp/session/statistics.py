@@ -5,8 +5,6 @@ on demand, so the hot path needs no metrics library. Counters begin at the start
 at the last CONFIG RESETSTAT.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final

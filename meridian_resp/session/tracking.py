@@ -9,8 +9,6 @@ all its earlier reads of the key. A needless invalidation only costs the client 
 docs/client-side-caching.md describes what clients see.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import attrs

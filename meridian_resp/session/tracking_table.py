@@ -4,8 +4,6 @@ As in Redis, it has only the names of keys, whatever their database is. A client
 tracking stays in the table until the key changes, so that a disconnect costs nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from meridian_resp.keyspace.database import SHARD_MASK, SHARDS

@@ -9,8 +9,6 @@ commands, as a draft (keyspace/large_collections.py). Its marker is in the log, 
 outlives a change of leader. Both restoring commands may be repeated after an unknown outcome.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """DUMP and RESTORE."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import expiry_argument, integer_argument

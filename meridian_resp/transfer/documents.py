@@ -3,8 +3,6 @@
 Each encoding is converted to a JSON text, which then passes the same checks as that of JSON.SET.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import struct

@@ -4,8 +4,6 @@ Decoded bytes come from clients. Malformed ones raise CommandError. A claimed le
 never causes an allocation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 The functions here begin after the type byte.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final

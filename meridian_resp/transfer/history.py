@@ -5,8 +5,6 @@ stands for one uninterrupted run of the stream in one process. It is never store
 replaced as soon as a write could be missing from the stream. No I/O.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

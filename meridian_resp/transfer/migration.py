@@ -10,8 +10,6 @@ decoding a payload. No key is queued behind a payload of 64 KB or more, and Meri
 drops an unfinished one if the retry finishes first.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator
@@ -251,7 +249,7 @@ class _Migration:
             for start in range(0, len(data), _SEND_BYTES):
                 with trio.fail_after(self._timeout_s):
                     await stream.send_all(data[start : start + _SEND_BYTES])
-        except (trio.BrokenResourceError, trio.TooSlowError):
+        except trio.BrokenResourceError, trio.TooSlowError:
             raise CommandError("IOERR error or timeout writing to target instance") from None
 
     async def _read_ok(self, stream: trio.SocketStream) -> bool:

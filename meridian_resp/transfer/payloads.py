@@ -3,8 +3,6 @@
 docs/formats/dump-payloads.md describes the bytes.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import struct

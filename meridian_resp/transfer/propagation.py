@@ -7,8 +7,6 @@ it, and if its result depends on nothing but the keys: not on the time, on chanc
 of a hash table, on rounding, or on a known difference from Redis.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 

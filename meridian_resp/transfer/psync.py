@@ -6,8 +6,6 @@ A primary disconnects a replica that reads too slowly. So the snapshot is first 
 and a thread writes the commands that follow to another one, while the snapshot is loaded.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

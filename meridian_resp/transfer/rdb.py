@@ -4,8 +4,6 @@ A value in a file has the same bytes as in a payload of DUMP. So this module onl
 value ends. The server decodes and checks it in RESTORE, and decides which types it accepts.
 """
 
-from __future__ import annotations
-
 import enum
 import os
 import re

@@ -5,11 +5,9 @@ are those that the server also keeps in memory: a hash with expiring fields, a s
 long range is being removed, and the groups of a stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -45,7 +43,6 @@ if TYPE_CHECKING:
     from meridian_resp.keyspace.jobs import Steps
     from storage.backups import PinnedTables
 
-T = TypeVar("T")
 
 _AUXILIARY, _EXPIRY_MS, _DATABASE, _END = b"\xfa", b"\xfc", b"\xfe", b"\xff"
 _STRING: Final = bytes([RdbType.STRING])
@@ -275,7 +272,7 @@ def _shortening(value: Collection, summary: Summary) -> Steps[None]:
         yield
 
 
-def _with_pauses(steps: Steps[T]) -> Generator[bytes, None, T]:
+def _with_pauses[T](steps: Steps[T]) -> Generator[bytes, None, T]:
     """Yields an empty part after each slice; returns the result."""
     while True:
         try:

@@ -1,7 +1,5 @@
 """Divides the stream that a primary sends to its replicas into commands and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Final

@@ -1,7 +1,5 @@
 """REPLICAOF, and the commands with which a replica or redis-cli asks for all data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument, integer_argument, shown

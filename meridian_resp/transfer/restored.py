@@ -4,8 +4,6 @@
 takes for granted what the server's own commands guarantee. All functions raise CorruptionError.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Mapping

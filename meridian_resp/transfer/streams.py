@@ -1,7 +1,5 @@
 """The RDB encoding of streams; see docs/formats/dump-payloads.md."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from itertools import islice

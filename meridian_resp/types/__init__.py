@@ -4,8 +4,6 @@ A package defines `VALUE`, the class of its cached values (most strings are plai
 and `MODULES`, the names of its modules with commands.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 

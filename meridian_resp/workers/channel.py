@@ -4,8 +4,6 @@ Both ends are the same build, and no other process can reach the sockets. So the
 versions, and settings travel as pickles.
 """
 
-from __future__ import annotations
-
 import enum
 import pickle
 import socket

@@ -8,8 +8,6 @@
 Only the main process changes the markers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path
@@ -82,7 +80,7 @@ def _require_no_copy(directory: str, numbers: list[int]) -> None:
         path = Path(directory, worker_name(number)).absolute()
         try:
             node = decode_identity((path / DISPLAY_NAME).read_bytes()).node
-        except (OSError, StorageError):
+        except OSError, StorageError:
             continue  # the worker is new, or reports the problem itself
         if (first := first_with.setdefault(node, number)) != number:
             raise OSError(

@@ -9,8 +9,6 @@ the new settings, with which workers start from then on. So each worker either g
 or starts with its result. A starting worker runs such commands before it accepts clients.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os
@@ -369,7 +367,7 @@ class MainProcess:
             await trio.lowlevel.wait_readable(listener)
             try:
                 client, _ = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):  # any peer can cause the latter
+            except BlockingIOError, ConnectionAbortedError:  # any peer can cause the latter
                 continue
             except OSError as failure:
                 logger.warning("A connection could not be accepted: %s", failure)

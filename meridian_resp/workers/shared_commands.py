@@ -5,8 +5,6 @@ lists them. Changes of settings and users run on all workers also if they arrive
 port, so that all workers always have the same settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final

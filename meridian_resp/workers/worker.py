@@ -1,7 +1,5 @@
 """What a worker has beyond a cluster node: the channel to the main process, and its clients."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import itertools

@@ -1,3 +1,1 @@
 """Flush and compaction, which run in worker processes on immutable files."""
-
-from __future__ import annotations

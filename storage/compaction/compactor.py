@@ -11,8 +11,6 @@ A merge irreversibly drops the records of deleted databases, so the log is synce
 a power failure could restore a deleted database with only some of its keys.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import Counter

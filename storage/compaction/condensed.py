@@ -8,8 +8,6 @@ format has no version (see condensing.py). With `marshal`, writing and reading a
 us; as an effect of a batch it costs 1.5 us. All keys of a piece have the same first byte.
 """
 
-from __future__ import annotations
-
 import marshal
 import struct
 from collections.abc import Iterator

@@ -12,8 +12,6 @@ writing it fails, the worker reads the segment, or this process writes the table
 leftover temporary files.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ slice. Simulations run all jobs this way. `WorkerExecutor` runs a job in this pr
 attempts in workers have failed: clients notice the load, but the job completes.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Generator

@@ -10,8 +10,6 @@ record if all keys differ (0.5 us for the Bloom filter, 0.9 us for blocks and wr
 two thirds of the records are overwritten by later ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -134,7 +132,7 @@ class _Contents:
 
     def read_segment(
         self, files: FileSystem, name: str, limit_offset: int | None
-    ) -> Generator[int, None, None]:
+    ) -> Generator[int]:
         data = files.map(name)
         reader = SegmentReader(data, name, limit_offset)
         shards = self._shards
@@ -164,9 +162,7 @@ class _Contents:
             detail = f"the segment ends at offset {reader.end_offset}, not at {limit_offset}"
             raise CorruptionError(name, reader.end_position, detail)
 
-    def read_condensed(
-        self, files: FileSystem, name: str, size: int
-    ) -> Generator[int, None, None]:
+    def read_condensed(self, files: FileSystem, name: str, size: int) -> Generator[int]:
         for read, keys, records in read_pieces(files.map(name), name, size):
             self._shards[keys[0][0]].update(zip(keys, records, strict=True))
             self.effects += len(keys)
@@ -176,7 +172,7 @@ class _Contents:
     def is_empty(self) -> bool:
         return not any(self._shards[:SYSTEM_SHARD])
 
-    def write(self, builder: TableBuilder) -> Generator[int, None, None]:
+    def write(self, builder: TableBuilder) -> Generator[int]:
         """Adds all records to a builder in key order and frees their memory on the way."""
         written = 0
         for number in range(SYSTEM_SHARD):
@@ -188,7 +184,7 @@ class _Contents:
                 yield builder.bytes_written - written
                 written = builder.bytes_written
 
-    def _parts(self, shard: dict[bytes, bytes]) -> Generator[list[bytes], None, None]:
+    def _parts(self, shard: dict[bytes, bytes]) -> Generator[list[bytes]]:
         """Yields the keys of a shard in order, in parts of one slice.
 
         A large shard is first divided by the second key byte, because a single sort of many

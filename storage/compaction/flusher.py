@@ -15,8 +15,6 @@ that are not committed, and entries that were replaced. The worker gets a copy o
 (condensing.py).
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import suppress
@@ -267,7 +265,7 @@ class Flusher:
                     break
                 segments.append(segment)
             else:
-                size = sum(map(_input_bytes, segments, seals))
+                size = sum(map(_input_bytes, segments, seals, strict=True))
                 cpu_s = size * self._cpu_s_per_byte
                 self.gentle_percent = pressure.gentle_flush_percent(cpu_s, filling_s)
                 self.count()

@@ -8,8 +8,6 @@ The bit `leaving` in a result or error announces that the worker exits after thi
 its memory.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 import zlib

@@ -15,8 +15,6 @@ reported in two cases:
 The results are only hints: the merge decides which records it drops.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ Edits are installed one at a time. If an append to the manifest fails, it is unk
 edit is durable. So the same edit is retried every second until it succeeds, and later edits wait.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import TYPE_CHECKING
@@ -122,7 +120,7 @@ class Installer:
             new = [table for table in new if table.number not in moved]
             try:
                 opened = await self._run_blocking(self._tables.open_tables, new)
-            except (StorageError, OSError):
+            except StorageError, OSError:
                 await self.unlink([table_name(table.number) for table in new])
                 raise
             state = await self._append(edit)

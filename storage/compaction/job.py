@@ -9,10 +9,7 @@ Jobs and results are sent as MessagePack. Only processes of one build exchange t
 greeting identifies its build (frames.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TypeVar
 
 import msgspec
 from attrs import evolve, frozen
@@ -24,8 +21,6 @@ from storage.keys import KeyRange
 from storage.manifest.edit import AddedTable, CompactionPointer, RemovedTable, VersionEdit
 from storage.options import TableOptions
 from storage.sstable.metadata import TableMetadata
-
-T = TypeVar("T")
 
 
 @frozen
@@ -230,7 +225,7 @@ def decode_result(data: bytes) -> JobResult:
     return _decode(data, JobResult)
 
 
-def _decode(data: bytes | msgspec.Raw, kind: type[T]) -> T:
+def _decode[T](data: bytes | msgspec.Raw, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:

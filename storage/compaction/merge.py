@@ -15,8 +15,6 @@ The merge processes batches of a few hundred entries. A batch of plain strings n
 into C. Records are checked one by one only in batches that need it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from bisect import bisect_left
@@ -276,7 +274,7 @@ class _Digest:
     def __init__(self) -> None:
         self._slots: dict[int, list[hashlib._Hash]] = {}
 
-    def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int, None, None]:
+    def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int]:
         start = 0
         while start < len(keys):
             slot = int.from_bytes(keys[start][:2])
@@ -308,7 +306,7 @@ class _Outputs:
         self.finished: list[TableMetadata] = []
         self.checksums: list[tuple[int, ...]] = []
 
-    def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int, None, None]:
+    def write(self, keys: list[bytes], records: list[bytes]) -> Generator[int]:
         if not keys:
             yield 0
             return
@@ -322,7 +320,7 @@ class _Outputs:
         builder.extend(keys, records)
         yield builder.bytes_written - before
 
-    def finish(self) -> Generator[int, None, None]:
+    def finish(self) -> Generator[int]:
         """Finishes the table that is being written, if there is one."""
         if self._builder is not None:
             self.finished.append((yield from self._builder.finish_slices()))

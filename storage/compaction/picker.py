@@ -38,8 +38,6 @@ After a damaged table was set aside, there may be more than `levels_max` levels 
 extra levels are merged into the next one when no other compaction is more urgent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from attrs import evolve, frozen
@@ -308,7 +306,8 @@ class _Planner:
             return found
         step = -(-len(below) // _SPLIT_PIECES_MAX)
         cuts = [source.table.smallest for source in below[step::step]]
-        pieces = tuple(map(KeyRange, [upper.table.smallest, *cuts], [*cuts, upper.table.end]))
+        starts, ends = [upper.table.smallest, *cuts], [*cuts, upper.table.end]
+        pieces = tuple(map(KeyRange, starts, ends, strict=True))
         job = self.make_job([upper], level, pointer=None)
         return evolve(job, keys=pieces, outputs_max=job.outputs_max + len(pieces))
 

@@ -9,8 +9,6 @@ so no process is orphaned.
 when that process is dead. A job is tried once: the caller decides whether to retry it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

@@ -6,8 +6,6 @@ the same core (worker.py). The share grows with the pending work. Writers are sl
 is not enough.
 """
 
-from __future__ import annotations
-
 import math
 
 from storage.compaction.shares import WHOLE_PERCENT

@@ -7,8 +7,6 @@ these *doubtful* records: either the new table contains a tombstone for each, or
 visible again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from storage.filenames import table_name

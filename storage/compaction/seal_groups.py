@@ -10,8 +10,6 @@ has to be replayed at a start.
 A *seal* (`Seal`) is a sealed memtable together with its range of the log.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from storage.batch_format import EFFECT_BYTES

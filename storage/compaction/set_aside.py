@@ -10,8 +10,6 @@ When there is no damaged table any more, `close_gaps` moves the tables up again,
 merges them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from storage.manifest.edit import AddedTable, RemovedTable, VersionEdit

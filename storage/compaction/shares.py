@@ -5,8 +5,6 @@ worker reads them between the slices of a job, without a system call, so a chang
 running jobs.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -18,8 +18,6 @@ and the pool starts another one on demand. The cyclic garbage collector runs onl
 because it doubled the time of a flush (measured 2026-11).
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import select
@@ -174,7 +172,7 @@ def main(arguments: Sequence[str] = ()) -> int:
             _write(output, answer)
             if _is_large():
                 return 0
-    except (ParentGoneError, BrokenPipeError):
+    except ParentGoneError, BrokenPipeError:
         return 0
 
 

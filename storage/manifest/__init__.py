@@ -1,3 +1,1 @@
 """The manifest: a log of edits that defines which tables belong to the store."""
-
-from __future__ import annotations

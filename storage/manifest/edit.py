@@ -15,8 +15,6 @@ ignoring it could lose a table. The log adds the checksums (log.py).
 These bytes are on disk; see docs/formats/manifest.md.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -23,8 +23,6 @@ An invalid record beyond the durable length is a torn write and is ignored. With
 is damage. These bytes are on disk; see docs/formats/manifest.md.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from collections.abc import Iterator, Mapping

@@ -8,8 +8,6 @@ Tables must be added to level 0 in the order of their WAL segments. The order of
 determines which one is newer, not the file number.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 

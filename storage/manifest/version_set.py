@@ -7,8 +7,6 @@ So edits only change the layout, and removing files follows automatically.
 A point read in the serving task needs no pin, since no other task runs in the meantime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -1,3 +1,1 @@
 """Immutable sorted tables: format, writing and reading."""
-
-from __future__ import annotations

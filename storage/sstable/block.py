@@ -11,8 +11,6 @@ LevelDB's prefix compression with restart points was rejected: rebuilding a key 
 more than the saved bytes are worth. zstd removes repetition where space matters.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array
@@ -152,7 +150,7 @@ def stored_length(data: Mapped, offset: int) -> int:
             if len(part) < length:
                 break
             length *= 4
-    except (struct.error, zstandard.ZstdError):
+    except struct.error, zstandard.ZstdError:
         pass
     raise CorruptionError("", offset, "there is no block")
 

@@ -25,8 +25,6 @@ faster in Python), blake2b (three times as slow as both checksums), one big inte
 These bytes are on disk; see docs/formats/sstable.md.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from binascii import crc32

@@ -10,8 +10,6 @@ key for the filter, and the index. The format is described in format.py and
 docs/formats/sstable.md.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Generator, Sequence
 from itertools import accumulate, islice
@@ -164,7 +162,8 @@ class TableBuilder:
         if not keys:
             return
         self._check_order()
-        ends = list(accumulate(map(add, map(len, keys), map(len, records)), initial=0))
+        sizes = map(add, map(len, keys), map(len, records), strict=True)
+        ends = list(accumulate(sizes, initial=0))
         target = self._options.block_bytes
         start = 0
         while start < len(keys):
@@ -185,7 +184,7 @@ class TableBuilder:
 
     def _check_order(self) -> None:
         keys = self._keys
-        ascending = all(map(lt, keys, islice(keys, 1, None)))
+        ascending = all(map(lt, keys, islice(keys, 1, None), strict=False))
         if not ascending or (self._entries and keys[0] <= self._largest):
             raise ValueError("entries of a table must be in strictly ascending key order")
 

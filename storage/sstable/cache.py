@@ -12,8 +12,6 @@ An exact LRU order was rejected: it needs a dict deletion and an insertion per h
 Keys are integers: a table gets a base from `reserve` and adds the index of the block.
 """
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from storage.sstable.block import Block

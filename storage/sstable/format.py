@@ -9,8 +9,6 @@ The second section is unused. The footer keeps its size in all formats, so that 
 format is not mistaken for a damaged one.
 """
 
-from __future__ import annotations
-
 import struct
 
 from attrs import frozen

@@ -4,8 +4,6 @@ A table stores the same bytes in its properties section, but with `size` 0. So t
 directory can be determined without its manifest.
 """
 
-from __future__ import annotations
-
 from attrs import evolve, frozen
 
 from storage.codec import decode_blob, decode_varint, encode_blob, encode_varint

@@ -17,8 +17,6 @@ collection that is newer than the table.
 The map remains valid after the file was removed, until `close`. All results are copies.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from array import array
@@ -258,7 +256,8 @@ class Table:
             block = self._parse(index)
             offset = self._offsets[index]
             keys = block.keys
-            self._require(all(map(lt, keys, islice(keys, 1, None))), offset, "keys out of order")
+            ascending = all(map(lt, keys, islice(keys, 1, None), strict=False))
+            self._require(ascending, offset, "keys out of order")
             self._require(not entries or last < block_separator, offset, "separator too low")
             self._require(block_separator <= keys[0], offset, "separator too high")
             self._require(min(map(len, block.records())) >= 9, offset, "record too short")
@@ -293,7 +292,7 @@ class Table:
         self._data = None
         self._may_contain = _closed_filter
 
-    def release_slices(self) -> Generator[None, None, None]:
+    def release_slices(self) -> Generator[None]:
         """Removes an unused table from the page table of this process, in small steps.
 
         Reads still work. Otherwise, dropping the last reference would unmap the file in one system

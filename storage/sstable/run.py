@@ -4,8 +4,6 @@ A `bisect` finds the only table that may contain a key, so the number of tables 
 run is immutable: a changed level is a new run with the same table objects.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
@@ -21,7 +19,8 @@ class SortedRun:
         self.tables = tuple(tables)
         self._smallests = [table.metadata.smallest for table in self.tables]
         self._ends = [table.metadata.end for table in self.tables]
-        assert all(map(bytes.__le__, self._ends, self._smallests[1:])), "tables overlap"
+        in_order = map(bytes.__le__, self._ends, self._smallests[1:], strict=False)
+        assert all(in_order), "tables overlap"
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the record of a key, or None. Raises the errors of `Table.get`."""

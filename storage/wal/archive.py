@@ -10,8 +10,6 @@ If archiving a segment fails, it stays in the data directory and is retried with
 When more than `wal_archive_backlog_mb` are waiting, the oldest segment is removed without a copy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

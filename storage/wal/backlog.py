@@ -8,8 +8,6 @@ reading adds the other marks. Reading delays clients, so each call reads only a 
 leaves a mark where the next call continues.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_left
 from contextlib import contextmanager

@@ -12,8 +12,6 @@ Both copies are in the first sector of the file. If writing the mark is interrup
 still intact.
 """
 
-from __future__ import annotations
-
 import struct
 
 from storage.codec import checksum

@@ -6,8 +6,6 @@ mark    := durable offset, see durable_mark.py
 record  := crc u32 | length u32 | position u32 | payload | padding to 4
 """
 
-from __future__ import annotations
-
 import struct
 
 from attrs import frozen

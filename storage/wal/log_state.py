@@ -11,8 +11,6 @@ The link is a value of its own, because earlier builds know only the state. They
 link, so it counts only if it has the base offset of the state.
 """
 
-from __future__ import annotations
-
 import struct
 
 from attrs import frozen

@@ -5,8 +5,6 @@ the log. If only zeros follow, this is the preallocated rest of the file. Otherw
 torn write or damage. The durable offset of the log distinguishes them (recovery.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from storage.codec import checksum

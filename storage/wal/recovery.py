@@ -17,8 +17,6 @@ If recovery is interrupted, the next attempt gives the same result: nothing it d
 before the result is durable.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import TYPE_CHECKING, Protocol
 

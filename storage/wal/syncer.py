@@ -14,8 +14,6 @@ again to a new segment (see `write_ahead_log`). This is retried every second. Re
 Writes are also refused while a sync hangs, because they would only pile up in memory.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -20,8 +20,6 @@ Segments are preallocated long before they are needed. So a full disk is noticed
 still room in the current segment. The bytes are described in docs/formats/wal.md.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from bisect import bisect_right

@@ -6,8 +6,6 @@ a crash. If this fails as well, the writer is `broken` and accepts no more appen
 of the next segment then tells readers to ignore the end of this one.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

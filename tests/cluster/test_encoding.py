@@ -1,7 +1,5 @@
 """Values that nodes agree on have one form in bytes, and wrong bytes are refused."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

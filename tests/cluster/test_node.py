@@ -1,7 +1,5 @@
 """`ClusterNode` on loopback sockets, with a loop in place of the reactor."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Warnings about the copies of partitions."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.metadata.commands import AddMember, UpdateMember

@@ -1,7 +1,5 @@
 """Node ids in the forms that Redis' tools and ours use."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

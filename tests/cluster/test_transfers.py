@@ -1,7 +1,5 @@
 """Snapshots between two real engines, with the tasks that the server runs."""
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import AsyncIterator, Callable

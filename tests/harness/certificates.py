@@ -1,7 +1,5 @@
 """Creates certificates with `openssl`. Stored ones would expire."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import subprocess

@@ -3,8 +3,6 @@
 Tests talk to each node through its Unix socket, which also works across namespaces.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import signal

@@ -1,7 +1,5 @@
 """Runs CLUSTER commands on one node whose cluster is in memory."""
 
-from __future__ import annotations
-
 import trio
 
 from meridian_resp.config.settings import Settings

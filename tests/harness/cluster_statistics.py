@@ -1,7 +1,5 @@
 """Sample statistics of a cluster node."""
 
-from __future__ import annotations
-
 import attrs
 
 from cluster.identity import NodeId

@@ -4,8 +4,6 @@ With `use_small_limits`, a few dozen elements exercise the code paths meant for 
 elements.
 """
 
-from __future__ import annotations
-
 import copy
 from random import Random
 from typing import Any, NamedTuple
@@ -103,7 +101,7 @@ class Request:
     def normalized(self, last_reply: Any) -> list[Any]:
         replies = [last_reply] if self.form == "single" else last_reply
         assert isinstance(replies, list), (self, replies)
-        return list(map(_normalized, self.commands, replies))
+        return list(map(_normalized, self.commands, replies, strict=True))
 
     def run(self, state: State) -> tuple[State, list[Any]]:
         """Returns the state afterwards, and the replies."""

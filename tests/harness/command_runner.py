@@ -5,8 +5,6 @@ calls the handler, applies the effects and commits a tick per command (or leaves
 with `commits=False`). MULTI queues as in the server. Time stands still until a test moves it.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import random

@@ -16,8 +16,6 @@ Every call passes through `on_call(number, operation, name)`, which may
 A write that exceeds the capacity fills the disk before it fails.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import TYPE_CHECKING

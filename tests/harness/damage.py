@@ -1,7 +1,5 @@
 """Damages table files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from random import Random

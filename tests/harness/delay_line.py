@@ -4,8 +4,6 @@ It runs in the hub's namespace, and passes Ethernet frames between two TAP devic
 gossip see a real round trip, also on kernels without netem.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

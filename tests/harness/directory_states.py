@@ -4,8 +4,6 @@ A `Writer` runs an engine on a simulated disk and records each state of the data
 acknowledged batches. `SITUATIONS` lists where it is killed, such as in the middle of a flush.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Worked examples out of the format documents."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,16 +3,11 @@
 `make test` runs a sample of each, always the same one. `make test-long` runs them in full.
 """
 
-from __future__ import annotations
-
 import os
-from typing import TypeVar
-
-T = TypeVar("T")
 
 IS_LONG = bool(os.environ.get("LONG_TESTS"))
 
 
-def effort(short: T, long: T) -> T:
+def effort[T](short: T, long: T) -> T:
     """Returns the value for the current kind of run."""
     return long if IS_LONG else short

@@ -1,7 +1,5 @@
 """Rules for the simulated disk's hook: which call crashes the process or raises an error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from os import strerror
 

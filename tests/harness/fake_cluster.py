@@ -1,7 +1,5 @@
 """`ClusterPort` without a control plane: the test writes the map."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 import attrs

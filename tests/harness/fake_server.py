@@ -1,9 +1,7 @@
 """A fake server that records what commands ask of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TypeVar, cast
+from typing import cast
 
 import trio
 
@@ -24,8 +22,6 @@ from meridian_resp.session.slow_log import SlowLog
 from meridian_resp.session.statistics import ServerStatistics, StreamStatistics
 from storage import StorageError, StorageStatistics
 from tests.harness.command_runner import START_MS, CommandRunner, NoScripts
-
-T = TypeVar("T")
 
 
 class NoReplicas:
@@ -98,7 +94,7 @@ class FakeServer:
         await trio.lowlevel.checkpoint()
         return 1
 
-    async def compute(self, work: Callable[[], T]) -> T:
+    async def compute[T](self, work: Callable[[], T]) -> T:
         await trio.lowlevel.checkpoint()
         return work()
 

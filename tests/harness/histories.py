@@ -8,8 +8,6 @@ tag, and each object is checked by itself. The check also covers these promises:
 * Every request gets one reply.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Hashable, Sequence

@@ -4,8 +4,6 @@ All their tasks run under Trio's virtual clock (the fixture `autojump_clock`). T
 plane: the test writes the map.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager

@@ -5,8 +5,6 @@ level-triggered and round-robin. Each reading of the clock advances it a little,
 a time limit end.
 """
 
-from __future__ import annotations
-
 import bisect
 import errno
 from collections import deque

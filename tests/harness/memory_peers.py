@@ -5,8 +5,6 @@ directions until it is healed. Tests with whole servers need only `MemoryNetwork
 `network_of`.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from random import Random

@@ -4,8 +4,6 @@ It keeps the newest record per storage key, tombstones included, and remembers e
 batch, so that a test can open a second keyspace on it as after a restart.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ another time. So the model of a slot is the list of all states that explain the 
 An eviction may also happen at any time, in the slots whose keys may have an expiry.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import math

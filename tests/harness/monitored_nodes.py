@@ -1,7 +1,5 @@
 """Server processes with an HTTP port, for tests of the status page and the alerts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection

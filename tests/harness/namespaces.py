@@ -4,8 +4,6 @@ Each host is a namespace with a link to a hub, which has two bridges. A partitio
 to the second bridge. Nothing outside the namespaces is changed, and they are removed at the end.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

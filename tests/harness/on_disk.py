@@ -1,7 +1,5 @@
 """Limits with which nearly all collections stay on disk, and a server that has them."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -5,14 +5,12 @@ messages in docs/protocols/peer.md. A file of a version
 that was released is never written again: it shows that its bytes are still understood.
 """
 
-from __future__ import annotations
-
 import enum
 import types
 import typing
 from functools import cache
 from pathlib import Path
-from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -103,7 +101,7 @@ def schema() -> str:
     def describe(hint: Any) -> str:
         if arguments := get_args(hint):
             origin = get_origin(hint)
-            name = "union" if origin in (Union, types.UnionType) else origin.__name__
+            name = "union" if origin is types.UnionType else origin.__name__
             return f"{name}[{', '.join(map(describe, arguments))}]"
         if not isinstance(hint, type):
             return repr(hint)
@@ -175,7 +173,7 @@ def _sample(hint: Any, number: int) -> object:
     if origin is tuple:
         items = [item for item in inner if item is not ...]
         return tuple(_sample(item, number + place) for place, item in enumerate(items))
-    if origin in (Union, types.UnionType):
+    if origin is types.UnionType:
         return _sample(inner[0], number)
     if issubclass(hint, msgspec.Struct):
         parts = zip(hint.__struct_fields__, _hints(hint), strict=True)

@@ -1,7 +1,5 @@
 """Random commands that do not load a collection, and a server that always loads it."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a power failure would keep of the files that code writes without a `FileSystem`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Starts primaries and replicas as processes, and links them."""
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

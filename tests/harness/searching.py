@@ -1,7 +1,5 @@
 """A client of a simulated server that decodes replies, for tests of search indexes."""
 
-from __future__ import annotations
-
 import shlex
 import struct
 from typing import Any

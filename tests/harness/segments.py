@@ -1,7 +1,5 @@
 """Writes log segments with given batches, for tests of code that reads segments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from storage.batch_format import encode_batch

@@ -1,7 +1,5 @@
 """A server as a process of its own, started as a user starts it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket
@@ -140,3 +138,12 @@ def running(directory: Path, *options: str, port: int = 0) -> Iterator[ServerPro
         if server.process.poll() is None:
             server.process.kill()
         server.process.communicate()
+
+
+def is_alive(process: int) -> bool:
+    """A zombie keeps its files until its other threads have ended."""
+    try:
+        status = Path(f"/proc/{process}/status").read_text()
+    except OSError:
+        return False
+    return "State:\tZ" not in status or "Threads:\t1\n" not in status

@@ -5,8 +5,6 @@ the reactor until nothing is ready, so a test sees each tick by itself. `serving
 under Trio, with the virtual clock of `trio.testing`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

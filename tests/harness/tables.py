@@ -1,7 +1,5 @@
 """Small files and tables for tests: a directory in memory, and entries to fill tables with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from hypothesis import strategies

@@ -1,7 +1,5 @@
 """Sends arbitrary messages to the gossip port of a real node, under any id."""
 
-from __future__ import annotations
-
 import socket
 from random import Random
 

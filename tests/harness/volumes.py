@@ -1,7 +1,5 @@
 """A real ext4 file system in an image file, which can fail and lose its unsynced writes."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

@@ -1,7 +1,5 @@
 """Starting a server: listeners, renamed commands, process limits, shutdown."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import logging

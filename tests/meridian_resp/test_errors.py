@@ -1,7 +1,5 @@
 """Tests of the error texts. Expected texts were taken from redis-server 7.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp import errors

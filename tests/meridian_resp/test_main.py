@@ -1,7 +1,5 @@
 """The `meridian` command up to the server."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

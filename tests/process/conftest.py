@@ -1,7 +1,5 @@
 """What the tests of real processes need of the machine."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -5,8 +5,6 @@ Requests that were not sent to the failed node must succeed, and so must all req
 nodes during a graceful restart.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Files and buffers follow `maxmemory`."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes that listen on all addresses, as in containers, and learn their own from other nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

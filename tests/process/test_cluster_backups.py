@@ -1,7 +1,5 @@
 """Backups of a cluster of real processes while it changes, and restores into one."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterator

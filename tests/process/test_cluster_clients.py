@@ -1,7 +1,5 @@
 """Cluster clients keep working through a failover, with their own retries only."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

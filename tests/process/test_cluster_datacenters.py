@@ -1,7 +1,5 @@
 """Copies in a second datacenter with real processes: the example of docs/datacenters.md."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

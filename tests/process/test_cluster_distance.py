@@ -5,8 +5,6 @@ docs/datacenters.md. The delay is that of each direction. With `BACKLOG_MB=0`, t
 snapshots after the link was down, and have missed splits.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Processes fail while clients work. `make failovers` does the same for longer."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

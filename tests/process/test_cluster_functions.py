@@ -1,7 +1,5 @@
 """All nodes of a cluster have the same function libraries."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `FORGED_MESSAGES=50000` sends that many forged messages to each node, instead of a few hundred.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Five real processes become one cluster, lose one, and get it back."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

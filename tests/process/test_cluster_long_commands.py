@@ -1,7 +1,5 @@
 """Commands that take seconds, in a cluster of processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

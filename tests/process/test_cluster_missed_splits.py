@@ -1,7 +1,5 @@
 """A real process misses splits, and is killed while it catches up by snapshots."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

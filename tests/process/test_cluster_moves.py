@@ -1,7 +1,5 @@
 """Partitions move between real processes with their keys, while a client writes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

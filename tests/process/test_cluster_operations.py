@@ -4,8 +4,6 @@
 step took, with the latency of GET.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

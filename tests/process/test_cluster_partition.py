@@ -1,7 +1,5 @@
 """A real partition between real processes with addresses of their own, made and healed."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`meridian-ctl recover` after most disks of a cluster are lost, or were restored."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Long scripts in a cluster of processes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Search indexes on real nodes: the death of a node, moves, workers, backup and restore."""
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

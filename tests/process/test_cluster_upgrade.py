@@ -4,8 +4,6 @@ By default the upgrade goes from this build to a copy that announces the next pr
 `make test-upgrade FROM=<commit>` goes from that commit to this build.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

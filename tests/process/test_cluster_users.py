@@ -1,7 +1,5 @@
 """Users of a cluster of processes, with a real client and meridian-ctl."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A server whose tables are damaged by another process while it reads, writes and merges them."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator
@@ -46,7 +44,7 @@ class Vandal(threading.Thread):
             self.damaged.add(path.name)
             try:
                 damage_table(path, self._rng)
-            except (FileNotFoundError, CorruptionError):
+            except FileNotFoundError, CorruptionError:
                 self.damaged.discard(path.name)  # merged meanwhile, or not complete yet
 
 

@@ -1,7 +1,5 @@
 """Real processes that are killed or run out of disk: what was acknowledged stays."""
 
-from __future__ import annotations
-
 import resource
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Another program deletes or replaces files of a running server."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

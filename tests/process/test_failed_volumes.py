@@ -1,7 +1,5 @@
 """A real file system loses its unsynced writes, as when a network volume is detached."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

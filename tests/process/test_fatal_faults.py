@@ -1,7 +1,5 @@
 """A failed allocation or an interrupted write ends the server, and leaves no part of a command."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

@@ -1,7 +1,5 @@
 """Health checks of images, compose files and charts, and a link with the name `redis-server`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A node that returns without its data and with a new address, like a pod that lost its volume."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

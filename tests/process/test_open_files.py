@@ -1,7 +1,5 @@
 """Tables and clients share the limit of open files, and tables come first."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import ExitStack
 from pathlib import Path

@@ -3,8 +3,6 @@
 `FUZZ_SECONDS` makes the random test try new seeds for that time.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """An operator undoes a FLUSHALL with a backup or a copy of the directory, and the archived log."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Which servers continue without a snapshot after a replica has become the primary."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A server keeps to its own code when another release is installed while it runs."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Search indexes on a Meridian replica of Meridian, through restarts and changes of the roles."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from contextlib import ExitStack

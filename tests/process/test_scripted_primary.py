@@ -1,7 +1,5 @@
 """Meridian as a replica of a primary that sends what the test says, also wrong things."""
 
-from __future__ import annotations
-
 import resource
 import socket
 from contextlib import ExitStack, closing

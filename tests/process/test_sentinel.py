@@ -1,7 +1,5 @@
 """The real redis-sentinel watches Meridian servers, and redis-py finds the primary through it."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The server as a process: how it starts, refuses to start, and ends."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The status page in headless Chromium, with real servers."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

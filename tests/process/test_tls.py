@@ -1,7 +1,5 @@
 """TLS for clients, with real processes and real client libraries."""
 
-from __future__ import annotations
-
 import re
 import select
 import socket
@@ -68,7 +66,7 @@ def is_served(port: int, context: ssl.SSLContext) -> bool:
     try:
         with connect(port, context) as wire:
             return wire.ask("PING") == b"+PONG"
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 

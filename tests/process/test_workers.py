@@ -1,7 +1,5 @@
 """`--workers N`, with real processes and redis-py."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -24,7 +22,7 @@ from redis.retry import Retry
 from compat_tests.ports import free_port_range
 from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.cluster_processes import PATIENT, wait_until
-from tests.harness.server_process import PATIENCE_S, ServerProcess, Wire, launch, running
+from tests.harness.server_process import PATIENCE_S, ServerProcess, Wire, is_alive, launch, running
 from tests.harness.simulated_server import request
 from tests.tools.ctl.transfers import LIBRARY
 from tools.ctl.__main__ import main as ctl
@@ -113,15 +111,6 @@ def workers_of(main: ServerProcess) -> dict[int, int]:
                 if last.startswith("worker-"):
                     found[int(last.removeprefix("worker-"))] = int(process.name)
     return found
-
-
-def is_alive(process: int) -> bool:
-    """A zombie keeps its files until its other threads have ended."""
-    try:
-        status = Path(f"/proc/{process}/status").read_text()
-    except OSError:
-        return False
-    return "State:\tZ" not in status or "Threads:\t1\n" not in status
 
 
 @contextmanager

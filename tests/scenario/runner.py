@@ -4,8 +4,6 @@ Empty lines separate blocks. A block has optional comments, one command of the f
 name=value`, a line `----`, and the expected output, or `ok` if there is none.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path

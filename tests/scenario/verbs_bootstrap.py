@@ -4,8 +4,6 @@ Messages wait for `deliver`, `stabilize` or `run`, and time for `tick` or `run`.
 once unless the disk is held. Nodes are named 1, 2, 3 and clusters A, B, C.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Nothing happens by itself: messages wait until `deliver` or `stabilize`, time st
 and disks finish a save at once unless `hold-disk` says otherwise. Nodes are called 1, 2, 3...
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 from typing import Any

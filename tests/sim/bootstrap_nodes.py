@@ -1,7 +1,5 @@
 """A bootstrap core with a fake metadata log and a journal in memory. Nodes are numbered from 1."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

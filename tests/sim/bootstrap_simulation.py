@@ -7,8 +7,6 @@ The neighbours of the bootstrap are models:
 * A voter that reaches a majority adds unformed nodes to the map, and members spread the map.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial

@@ -3,8 +3,6 @@
 Each key is written only for a short time. So a missed invalidation is not hidden by a later one.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from random import Random

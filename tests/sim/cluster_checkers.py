@@ -1,7 +1,5 @@
 """Invariants of a simulated cluster. A checker raises `Violation` at the first bad event."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from attrs import frozen

@@ -16,8 +16,6 @@ weight, slots, settings, decommission, config. All times are
 in seconds.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """Injects the faults of a profile, from `begin` until `end` repairs everything."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

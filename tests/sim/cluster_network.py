@@ -4,8 +4,6 @@ Datagrams are lost, duplicated and reordered. A link keeps its order. When it br
 flight are lost and the sender learns of it later, as with TCP. A clogged route is only slow.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from random import Random

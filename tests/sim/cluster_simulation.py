@@ -6,8 +6,6 @@
 A violation prints the command that replays it.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

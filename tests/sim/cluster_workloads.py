@@ -1,7 +1,5 @@
 """Sends the operator's requests of a profile, from `begin` until `end`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ Messages are encoded and decoded. A write reaches the disk in two steps, append 
 power failure can drop or tear it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A client that changes large collections in a cluster, and compares them with a single server."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

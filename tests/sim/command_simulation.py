@@ -11,8 +11,6 @@ must hold for any commands:
 * The data is the same after kill -9. In a cluster, all copies have the same records.
 """
 
-from __future__ import annotations
-
 import argparse
 import errno
 import functools

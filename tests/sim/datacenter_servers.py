@@ -5,8 +5,6 @@ switchovers. Then the home is lost while clients write. Writes that WAIT has con
 the failover, and the history goes on in the other datacenter.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 from collections import Counter

@@ -5,8 +5,6 @@ fields are close to the real values, so that it passes the first checks. A real 
 new term is not forged, since Raft trusts its members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any, get_args, get_type_hints
@@ -88,7 +86,7 @@ class Forger:
             made = self._struct(self._rng.choice(MESSAGES))
             try:
                 message = decode_message(encode_message(made))
-            except (WireError, OverflowError):
+            except WireError, OverflowError:
                 continue  # a number out of its bounds, which ends the link
             return Forged(self._source, self._rng.getrandbits(64), message)
 

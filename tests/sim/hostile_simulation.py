@@ -6,8 +6,6 @@ Afterwards, and after a restart, all nodes must agree on a map with exactly the 
 be able to change it.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """Checks Raft's safety properties, one map per epoch, and that commands are applied once."""
 
-from __future__ import annotations
-
 from cluster.encoding import decode
 from cluster.events import Answered
 from cluster.identity import NodeId

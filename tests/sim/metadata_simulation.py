@@ -4,8 +4,6 @@ The seed determines nodes, faults and proposals. After the faults end, all nodes
 one map and the right voters.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Metadata logs on a simulated network with simulated journals. The world replaces gossip."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Checks the properties of figure 3 of the Raft paper across all nodes of a simulation."""
 
-from __future__ import annotations
-
 from cluster.raft import Entry, NodeId, RaftGroup, RaftStatus, Role
 
 

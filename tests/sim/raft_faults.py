@@ -5,8 +5,6 @@ during an election, separating old and new voters during a change, crashing duri
 changing leaders quickly.
 """
 
-from __future__ import annotations
-
 from cluster.raft import (
     Campaign,
     ChangeMembership,

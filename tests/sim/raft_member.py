@@ -3,11 +3,8 @@
 Saves complete immediately unless the test holds the disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
-from typing import TypeVar
 
 from cluster.raft import (
     Applied,
@@ -32,7 +29,6 @@ from cluster.raft.messages import (
     VoteRequest,
 )
 
-M = TypeVar("M")
 PLAIN = RaftOptions(is_pre_vote=False, is_check_quorum=False)
 
 
@@ -179,11 +175,11 @@ class LoneMember:
         assert self.group.leader == "1"
 
 
-def only(messages: Sequence[object], kind: type[M]) -> list[M]:
+def only[M](messages: Sequence[object], kind: type[M]) -> list[M]:
     """The messages of one class."""
     return [message for message in messages if isinstance(message, kind)]
 
 
-def last(messages: Sequence[object], kind: type[M]) -> M:
+def last[M](messages: Sequence[object], kind: type[M]) -> M:
     """The last message of one class."""
     return only(messages, kind)[-1]

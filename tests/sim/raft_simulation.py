@@ -4,8 +4,6 @@ The seed chooses nodes, options and faults. After the faults end, the group must
 commit a new entry and converge.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

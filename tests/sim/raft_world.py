@@ -6,8 +6,6 @@ reported only afterwards). The state machine counts commands and is rebuilt afte
 last snapshot and the log. Everything random comes from one seeded generator, so a seed replays.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

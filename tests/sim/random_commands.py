@@ -5,8 +5,6 @@ uses only a random part of the commands, so that rare pairs meet often ("swarm t
 al., ISSTA 2012).
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ An operator repeats the recovery at random nodes until it succeeds. The remainin
 be one cluster with their partitions, and lost nodes that return must serve nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable

@@ -5,8 +5,6 @@ each key, a result must show a state that the key may have had during the query.
 missing, stale or repeated. Every other history has planned changes only, and allows no error.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import sys

@@ -1,19 +1,15 @@
 """Runs the histories of a simulation by their seeds, from tests and from the command line."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Protocol
 from unittest.mock import patch
 
 import trio
 import trio.testing
-
-T = TypeVar("T")
 
 #: Up to so many histories, each gets a line.
 _LINES_MAX = 20
@@ -26,7 +22,7 @@ class RunSeed(Protocol):
         """Play a seed, and print every output of every node if `is_traced`."""
 
 
-def run_in_virtual_time(run: Callable[[], Awaitable[T]], seed: int, replay: str) -> T:
+def run_in_virtual_time[T](run: Callable[[], Awaitable[T]], seed: int, replay: str) -> T:
     """Runs a history under Trio, with an order of tasks that depends only on the seed.
 
     Raises:

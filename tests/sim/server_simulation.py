@@ -10,8 +10,6 @@ The servers then evict keys in every third history, and redirect clients in anot
 The clients of caching_clients.py run beside them.
 """
 
-from __future__ import annotations
-
 import argparse
 import errno
 import functools

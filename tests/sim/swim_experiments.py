@@ -1,7 +1,5 @@
 """Measures simulated clusters: dissemination time, false deaths and traffic."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from attrs import frozen

@@ -5,8 +5,6 @@ A slow node handles nothing while it stalls: what arrives waits, and its timers 
 process that gets no processor. Everything is drawn from one seeded generator, so a seed replays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from random import Random
 

@@ -4,8 +4,6 @@ The points are stored beside the SVG file, so it can be redrawn and tested witho
 Equal points give equal bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from pathlib import Path

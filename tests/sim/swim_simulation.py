@@ -4,8 +4,6 @@
 one is missed. `--write` also redraws its picture. With 500 nodes, this takes 15 minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

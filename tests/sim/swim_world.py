@@ -1,7 +1,5 @@
 """A cluster of bare membership cores on a simulated network, driven by one seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """The simulator of control planes, its fault profiles and its checkers."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

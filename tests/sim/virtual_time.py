@@ -4,8 +4,6 @@ Events of the same moment happen in the order in which they were planned, so a s
 exactly.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Pinned tables are one point in time."""
 
-from __future__ import annotations
-
 import pytest
 import trio.testing
 

@@ -1,7 +1,5 @@
 """Bytes of batches."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

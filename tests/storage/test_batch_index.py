@@ -1,7 +1,5 @@
 """Reads of a write batch that is still growing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

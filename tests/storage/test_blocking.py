@@ -1,7 +1,5 @@
 """Calling blocking functions."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Pages of mapped files that cannot be read, in processes of their own."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -8,8 +8,6 @@ which unsynced pages are still visible, or a power failure, which keeps, drops o
 test-long` tries all combinations and 20,000 pairs of crashes; `make test` tries a sample.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from random import Random

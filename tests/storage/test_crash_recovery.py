@@ -7,8 +7,6 @@ after the first k batches, including all synced ones, and a second recovery must
 `make test` crashes at every call under `always` and samples the other cases.
 """
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

@@ -9,8 +9,6 @@ durable and marked must be there; what came later may end at any batch. `DAMAGES
 thousand directories; a failure prints the seed of its case.
 """
 
-from __future__ import annotations
-
 import os
 from random import Random
 

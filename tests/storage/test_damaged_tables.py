@@ -4,8 +4,6 @@
 prints the seed of its case.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

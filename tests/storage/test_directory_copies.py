@@ -1,7 +1,5 @@
 """A copy of an open directory has all records, or cannot be mistaken for one that has."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import suppress

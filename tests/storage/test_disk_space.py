@@ -1,7 +1,5 @@
 """Replaced tables give their disk space back. A removed file keeps it while it is mapped."""
 
-from __future__ import annotations
-
 import gc
 import os
 from collections.abc import Iterator

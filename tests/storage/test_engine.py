@@ -1,7 +1,5 @@
 """The whole engine with its tasks, on a simulated disk and a virtual clock, and on a real disk."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

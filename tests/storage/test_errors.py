@@ -1,7 +1,5 @@
 """The texts of storage errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from storage import errors

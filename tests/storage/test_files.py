@@ -1,7 +1,5 @@
 """The real and the simulated file system behave alike."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

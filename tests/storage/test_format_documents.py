@@ -1,7 +1,5 @@
 """The hex examples of the format documents are executed: each is decoded and encoded again."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -6,8 +6,6 @@ they were after some append, not before the last synced one. The engine must con
 of the applied entries and nothing else.
 """
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Replicated groups on an engine whose tasks are stepped by hand."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 

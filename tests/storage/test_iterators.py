@@ -1,7 +1,5 @@
 """Merging sorted runs: the newest source wins, order is kept."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Keeping a store writable, step by step."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Callable
@@ -9,7 +7,7 @@ from collections.abc import Callable
 import pytest
 import trio
 
-from storage.blocking import Result, run_inline
+from storage.blocking import run_inline
 from storage.errors import WriteRefusedError
 from storage.keeper import Keeper
 from storage.options import StorageOptions
@@ -101,7 +99,7 @@ async def test_a_segment_that_failed_to_start_hides_no_later_record(
 
 
 async def test_a_probe_does_not_write_to_a_segment_that_a_rewrite_has_closed() -> None:
-    async def run_after_a_rewrite(function: Callable[..., Result], *arguments: object) -> Result:
+    async def run_after_a_rewrite[T](function: Callable[..., T], *arguments: object) -> T:
         store.note_sync_error(OSError(errno.EIO, "Input/output error"))
         rewrite = store.prepare_rewrite()
         store.install_rewrite(rewrite, rewrite.run())

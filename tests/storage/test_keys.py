@@ -1,7 +1,5 @@
 """Storage keys: order, slots and decoding."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The memtable against a plain dict."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 from unittest.mock import patch

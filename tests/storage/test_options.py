@@ -1,7 +1,5 @@
 """Bounds of options."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

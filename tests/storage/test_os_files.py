@@ -1,7 +1,5 @@
 """The real file system, in a temporary directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

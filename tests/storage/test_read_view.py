@@ -1,7 +1,5 @@
 """Merged reads over several sources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from hypothesis import given

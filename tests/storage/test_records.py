@@ -1,7 +1,5 @@
 """Records: every combination of parts, and the short cuts that skip decoding."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Point-in-time recovery gives a state that the server once had, or fails."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 from collections.abc import Awaitable, Callable
@@ -615,7 +613,7 @@ def test_error_at_any_write_fails_or_changes_nothing(tmp_path: Path, is_backup: 
         target.on_call = fail_at(number, errno.EIO)
         try:
             list(roll_forward(base, [server.archive, server.files], target))
-        except (StorageError, OSError):
+        except StorageError, OSError:
             failures += 1
         else:
             assert contents(target) == server.states[server.now_ms], number

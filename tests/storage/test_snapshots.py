@@ -1,7 +1,5 @@
 """A partition goes from one engine to another as files."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress

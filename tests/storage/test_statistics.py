@@ -1,7 +1,5 @@
 """Counting durations in buckets."""
 
-from __future__ import annotations
-
 from storage.statistics import COMPACTION_BUCKETS_S, Durations
 
 

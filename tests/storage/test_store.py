@@ -1,7 +1,5 @@
 """The synchronous store: commits, seals, refusals."""
 
-from __future__ import annotations
-
 import errno
 from itertools import count
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The open tables of a directory."""
 
-from __future__ import annotations
-
 import pytest
 
 from storage.errors import CorruptionError

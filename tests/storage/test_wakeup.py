@@ -1,7 +1,5 @@
 """The reusable event."""
 
-from __future__ import annotations
-
 import trio
 import trio.testing
 

@@ -1,7 +1,5 @@
 """Exceptions from the rules, with reasons. An entry that is no longer needed fails the test."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 #: Files that may read the wall clock.

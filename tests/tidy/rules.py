@@ -1,7 +1,5 @@
 """The rules for single files. Each returns its findings; tests/test_tidy.py gives the reasons."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,19 +1,16 @@
 """Reads and parses the project's Python files once, for all rules."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import gc
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Union
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("cluster", "meridian_resp", "storage", "tools")
 TEST_FOLDERS = ("tests", "compat_tests")
 
-Function = Union[ast.FunctionDef, ast.AsyncFunctionDef]
+Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 class Source:

@@ -1,7 +1,5 @@
 """Tests of the rules themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

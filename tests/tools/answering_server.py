@@ -3,8 +3,6 @@
 It stands for redis-server and Meridian where a test is about the tool and not about them.
 """
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from collections.abc import Callable, Iterator

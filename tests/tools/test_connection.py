@@ -1,7 +1,5 @@
 """The blocking connection of the command-line tools."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

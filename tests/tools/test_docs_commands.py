@@ -1,7 +1,5 @@
 """The reference page of commands."""
 
-from __future__ import annotations
-
 from meridian_resp.protocol.replies import OK
 from meridian_resp.server.command_table import build_table
 from meridian_resp.session.context import Context

@@ -1,7 +1,5 @@
 """The reference page of options and the example file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Generated pages are current."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

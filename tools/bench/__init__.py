@@ -6,5 +6,3 @@ The measurements are `profiles.py`, `compare.py`, `cluster.py`, `moves.py`, `gro
 the kernel, `client.py` and `redis_benchmark.py` generate the load, and `report.py` and `plot.py`
 format the results.
 """
-
-from __future__ import annotations

@@ -7,8 +7,6 @@ ended. Child processes are counted separately: running ones by their own clocks,
 parent's cutime + cstime.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -10,8 +10,6 @@ from the scheduled time. So a pause of the server counts for all packets schedul
 pause, not only for the first one (no coordinated omission).
 """
 
-from __future__ import annotations
-
 import itertools
 import select
 import socket

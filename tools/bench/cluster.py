@@ -5,8 +5,6 @@ first sends as fast as the cluster replies, for throughput and CPU time. The sec
 of that rate, for latency.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

@@ -6,8 +6,6 @@ of them is active. The main figure is the CPU time per operation. It shows how m
 core can process, and unlike throughput it does not depend on the speed of the load generator.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections.abc import Callable, Iterator, Sequence

@@ -6,8 +6,6 @@ or until it has finished its work, and then prints the number of its operations.
 space after the first one, to show that it has started.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -5,8 +5,6 @@ is slower than etcd. So the load generator writes the frames of HTTP/2 (RFC 9113
 not decode headers: a call has succeeded if its stream carried a message.
 """
 
-from __future__ import annotations
-
 import shutil
 import struct
 import subprocess

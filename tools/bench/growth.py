@@ -4,8 +4,6 @@ It also measures the latency of other clients while a command works on a whole c
 largest size. It always starts a server of its own, since it empties the cache.
 """
 
-from __future__ import annotations
-
 import random
 import socket
 import time

@@ -4,8 +4,6 @@ Buckets are logarithmic with 128 steps per doubling. So a percentile is at most 
 true value, from microseconds to minutes, with a few thousand counters. The maximum is exact.
 """
 
-from __future__ import annotations
-
 import attrs
 
 STEP_BITS = 7

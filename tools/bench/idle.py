@@ -5,8 +5,6 @@ and measures how much the server's memory has grown. Then it measures the CPU ti
 seconds without requests.
 """
 
-from __future__ import annotations
-
 import resource
 import socket
 import time

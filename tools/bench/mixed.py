@@ -6,8 +6,6 @@ Phases after `filling` run on a server with `keys` keys, those after `doubling` 
 as many.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -5,8 +5,6 @@ writes. After each event, the number of keys, the acknowledged writes and a samp
 are checked. If nodes fail in an event, times and errors count from the end of the failover.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

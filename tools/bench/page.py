@@ -4,8 +4,6 @@ The page is generated completely, so every figure on it was measured on the mach
 versions and at the date that it names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

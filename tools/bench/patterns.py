@@ -1,7 +1,5 @@
 """`meridian-bench patterns`: locks, waiting workers and a full cache, compared with Redis."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Draws the result of `meridian-bench run` as bar charts in SVG."""
 
-from __future__ import annotations
-
 from html import escape
 
 from tools.bench.profiles import RunResult, describe

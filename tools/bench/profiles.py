@@ -4,8 +4,6 @@ The server may hold real data. So all keys of a run have a prefix of their own, 
 deleted at the end.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import secrets

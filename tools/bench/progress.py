@@ -1,7 +1,5 @@
 """A progress bar on stderr, shown only on a terminal."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Each run is a single test, so that the CPU time of the server can be measured per test.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import shutil

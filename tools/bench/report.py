@@ -1,7 +1,5 @@
 """Formats results as text, JSON and Markdown."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ if this process is killed (PR_SET_PDEATHSIG). A server that was already running 
 to a core nor stopped.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal
@@ -154,7 +152,7 @@ def _is_served_by(connection: Connection, pid: int) -> bool:
         cpu = connection.info("cpu")
         after_s = process_clock_ns(pid) / 1e9
         reported_s = float(cpu["used_cpu_sys"]) + float(cpu["used_cpu_user"])
-    except (ProcessLookupError, KeyError):
+    except ProcessLookupError, KeyError:
         return False
     return before_s - CLOCK_TOLERANCE_S <= reported_s <= after_s + CLOCK_TOLERANCE_S
 
@@ -259,7 +257,7 @@ def wait_until_it_answers(
         try:
             with Connection(address, timeout_s=1.0) as connection:
                 return connection.info("server")
-        except (ConnectionLost, ErrorReply):
+        except ConnectionLost, ErrorReply:
             time.sleep(0.02)
     raise BenchmarkError(f"{name} did not answer within {START_SECONDS_MAX:.0f} s")
 

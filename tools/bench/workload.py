@@ -4,8 +4,6 @@ Keys and values are the same as those of redis-benchmark (`key:` and twelve digi
 letter), so both load generators can run on the same data.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

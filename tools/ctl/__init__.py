@@ -3,5 +3,3 @@
 `commands/` has a module per command. Each adds its options and yields `Line`s, which are printed
 as text or, with `--json`, as one JSON object per line.
 """
-
-from __future__ import annotations

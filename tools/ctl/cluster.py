@@ -4,13 +4,10 @@ The structs have the fields that the tables show. `--json` prints the original d
 also has fields that are unknown to this version of the tool.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import TypeVar
 
 import msgspec
 from attrs import frozen
@@ -22,8 +19,6 @@ from tools.ctl.output import Failure, Value
 
 #: Changes wait for the metadata log, which may be electing a leader.
 CHANGE_TIMEOUT_S = 60.0
-
-Shape = TypeVar("Shape")
 
 
 class Status(msgspec.Struct, kw_only=True):
@@ -164,7 +159,7 @@ class Document:
 
     text: str
 
-    def shaped(self, shape: type[Shape]) -> Shape:
+    def shaped[Shape](self, shape: type[Shape]) -> Shape:
         """Decodes the document.
 
         Raises:

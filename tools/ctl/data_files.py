@@ -1,7 +1,5 @@
 """Opens files and directories given on the command line for reading."""
 
-from __future__ import annotations
-
 import os
 
 from storage.filenames import UNFINISHED, FileKind, parse_name

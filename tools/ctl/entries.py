@@ -1,7 +1,5 @@
 """Formats storage keys and records, for the commands that show the content of files."""
 
-from __future__ import annotations
-
 import datetime
 
 from meridian_resp.keyspace.value_records import has_expiring_fields
@@ -81,6 +79,6 @@ def time_text(milliseconds: int) -> str:
     """Formats a time in UTC; one that is out of range remains a number."""
     try:
         moment = datetime.datetime.fromtimestamp(milliseconds / 1000, datetime.UTC)
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{milliseconds} ms"
     return moment.strftime("%Y-%m-%dT%H:%M:%S.") + f"{milliseconds % 1000:03d}Z"

@@ -1,7 +1,5 @@
 """The options of all `meridian-ctl` commands, and the connection that they describe."""
 
-from __future__ import annotations
-
 import argparse
 import ssl
 from functools import partial

@@ -1,7 +1,5 @@
 """The output of commands: lines with a text and a JSON form, tables and numbers."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -9,13 +7,12 @@ import sys
 from collections import Counter
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Union
 
 import attrs
 
 from tools.connection import reason
 
-Value = Union[str, int, float, bool, None, Sequence["Value"], Mapping[str, "Value"]]
+type Value = str | int | float | bool | Sequence[Value] | Mapping[str, Value] | None
 
 _ESCAPES = {ord("\\"): "\\\\", ord('"'): '\\"', 10: "\\n", 13: "\\r", 9: "\\t"}
 _PRINTABLE = {code: chr(code) for code in range(32, 127)} | _ESCAPES

@@ -5,8 +5,6 @@ A node that is cut off has an old map and sees no hand-overs. So the moves count
 when all partitions have a leader.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping
 

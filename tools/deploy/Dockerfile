@@ -1,10 +1,10 @@
 # Build in the root of the repository: docker build -f tools/deploy/Dockerfile -t meridian:0.1.0 .
 
-FROM python:3.11-slim AS build
+FROM python:3.15-slim AS build
 COPY . /source
 RUN python -m venv /opt/meridian && /opt/meridian/bin/pip install --no-cache-dir /source
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 RUN groupadd --gid 10001 meridian \
     && useradd --uid 10001 --gid 10001 --no-create-home --shell /usr/sbin/nologin meridian \
     && install -d -o meridian -g meridian -m 700 /data

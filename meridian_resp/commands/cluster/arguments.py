@@ -1,7 +1,5 @@
 """Arguments and replies that the CLUSTER commands share."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final

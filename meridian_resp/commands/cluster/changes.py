@@ -5,8 +5,6 @@ control plane, and reply when the metadata log has committed the change. They ar
 transaction, which cannot wait.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 The commands that change it are in `changes`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from attrs import evolve

@@ -4,8 +4,6 @@ ASKING has no effect, because a slot is never on two nodes with different keys. 
 reads use the level ONE unless the connection has chosen a level.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.cluster.arguments import cluster_of

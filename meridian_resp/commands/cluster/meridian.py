@@ -3,8 +3,6 @@
 The subcommands that change the cluster are in `meridian_changes`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from cluster.placement.planning import live_members, make_cluster_plan

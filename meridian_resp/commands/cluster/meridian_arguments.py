@@ -4,8 +4,6 @@ A node is given by its name, by its id as `meridian-ctl` or CLUSTER NODES prints
 prefix of the id. Errors list the possible values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Container
 from typing import TYPE_CHECKING, Final

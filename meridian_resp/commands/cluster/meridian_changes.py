@@ -5,8 +5,6 @@ when the metadata log has committed it. The answer is JSON, `{"text", "epoch"}`;
 of the changed map, or 0 if the request does not change the map.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from cluster import requests

@@ -3,8 +3,6 @@
 Leaders, keys and sizes come from the reports of the members. Call `collect_reports` first.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress

@@ -5,13 +5,11 @@ change here. Ids and endpoints are their usual text, sets of slots are ranges (`
 enumerations their names in lower case. JSON has no infinity: an infinite phi is null.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import math
 from collections.abc import Mapping, Sequence, Set
-from typing import Union, cast
+from typing import cast
 
 import attrs
 import msgspec
@@ -21,7 +19,7 @@ from cluster.membership.node_metadata import Role
 from cluster.overview import Moves, PartitionState
 from cluster.slots import SlotSet
 
-JsonValue = Union[str, int, float, bool, None, Sequence["JsonValue"], Mapping[str, "JsonValue"]]
+type JsonValue = str | int | float | bool | Sequence[JsonValue] | Mapping[str, JsonValue] | None
 JsonObject = Mapping[str, JsonValue]
 
 

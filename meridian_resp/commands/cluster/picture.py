@@ -8,8 +8,6 @@
   because `redis-cli --cluster` expects CLUSTER SETSLOT to take effect at once.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen

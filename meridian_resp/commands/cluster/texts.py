@@ -4,8 +4,6 @@
 in a fixed order: nodes by id, ranges by slot.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from cluster.redis_ids import to_redis_id

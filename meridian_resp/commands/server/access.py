@@ -1,7 +1,5 @@
 """ACL: shows and changes the users of this node; see docs/users.md."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import secrets

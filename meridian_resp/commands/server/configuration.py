@@ -1,7 +1,5 @@
 """CONFIG: reading and changing the settings while the server runs."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.declarations import ON_ALL_NODES

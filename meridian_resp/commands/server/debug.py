@@ -4,8 +4,6 @@ Off unless `enable-debug-command` allows it, as in Redis 7. SLEEP stops the whol
 that is what it is for.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Generator, Mapping

@@ -1,7 +1,5 @@
 """INFO: information and statistics about the server."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import resource

@@ -1,7 +1,5 @@
 """COMMAND: descriptions of the commands, built from their `CommandSpec`s."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """LATENCY: latency spikes of events, and latency histograms of commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """MEMORY: memory use of keys and of the server. The sizes of keys are estimates."""
 
-from __future__ import annotations
-
 import ctypes
 from typing import TYPE_CHECKING, Final
 

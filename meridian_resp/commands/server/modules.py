@@ -1,7 +1,5 @@
 """MODULE. Libraries look for JSON and search in its list before they use them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand

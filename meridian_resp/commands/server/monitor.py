@@ -1,7 +1,5 @@
 """MONITOR and the format of its lines."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.errors import CommandError

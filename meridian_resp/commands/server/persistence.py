@@ -6,8 +6,6 @@ left one in the data directory, they return an error, because a backup script wo
 file for the data of this server.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Small commands about the server as a whole: TIME, ROLE, WAIT, WAITAOF, LOLWUT."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """SLOWLOG: the log of slow commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.arguments import bounded_integer_argument

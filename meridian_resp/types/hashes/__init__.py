@@ -1,7 +1,5 @@
 """Hashes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.types.hashes.value import Hash

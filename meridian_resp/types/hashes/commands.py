@@ -1,7 +1,5 @@
 """The commands of hashes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import chain
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The expiries of the fields of a hash, by field and in the order of time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Final

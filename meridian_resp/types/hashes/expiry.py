@@ -3,8 +3,6 @@
 Handlers never see an expired field; see `Database.value_of`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 

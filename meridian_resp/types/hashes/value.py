@@ -1,7 +1,5 @@
 """The value of a hash: its fields in the order in which they were added, as in a listpack."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain, starmap

@@ -1,7 +1,5 @@
 """JSON documents, with the commands of RedisJSON; see docs/json.md."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.types.json.value import Document

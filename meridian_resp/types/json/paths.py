@@ -3,11 +3,9 @@
 docs/json.md has the syntax. selection.py applies a path to a document.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
-from typing import Final, NoReturn, Union
+from typing import Final, NoReturn
 
 import attrs
 
@@ -60,7 +58,7 @@ class Children:
     condition: Condition | None = None
 
 
-Segment = Union[Names, Indexes, slice, Descent, Children]
+Segment = Names | Indexes | slice | Descent | Children
 
 
 @attrs.frozen
@@ -71,7 +69,7 @@ class Query:
     segments: tuple[Segment, ...]
 
 
-Term = Union[Query, str, int, float, bool, None]
+Term = Query | str | int | float | bool | None
 
 
 @attrs.frozen

@@ -4,8 +4,6 @@ Their replies for a missing key, a missing path and a value of another type foll
 They are those of RedisJSON.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sized
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Converts JSON values to replies, in slices and within the limit of a reply."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterable, Iterator

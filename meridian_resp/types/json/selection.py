@@ -1,7 +1,5 @@
 """Finds the values that a path selects in a decoded document, in the order of RedisJSON."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Iterator, Sequence

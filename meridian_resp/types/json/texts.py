@@ -5,21 +5,19 @@ digits that identify a double. Integers are exact from -2^63 to 2^64 - 1. The ch
 text with methods of `bytes`, which is many times faster than a walk through the tree.
 """
 
-from __future__ import annotations
-
 import re
 from array import array
 from contextlib import suppress
 from decimal import Decimal
 from itertools import accumulate
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from meridian_resp.errors import CommandError
 
 #: A decoded value: None, bool, int, float, str, or a list or dict of such values.
-Json: TypeAlias = Any
+type Json = Any
 
 #: RedisJSON refuses the 128th level of arrays and objects.
 DEPTH_MAX: Final = 127

@@ -4,8 +4,6 @@ For a JSONPath they reply with an array that has null for each value of another 
 path they change all values too, but reply only for the last one.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

@@ -5,8 +5,6 @@ command that fails has changed nothing, and a document takes little more memory 
 price is that a command with a path takes time in proportion to the whole document.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, ClassVar, Final
 

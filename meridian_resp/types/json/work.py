@@ -5,12 +5,10 @@ a `Work`, which tells them when to yield, and ends the command when it has done 
 decoding and encoding one document cannot be divided.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from meridian_resp.commands.long_work import compute
 from meridian_resp.commands.reading import read
@@ -29,7 +27,6 @@ from meridian_resp.types.json.value import Document
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
-T = TypeVar("T")
 
 #: The version of the protocol between nodes that has records of documents.
 PROTOCOL: Final = 5
@@ -151,7 +148,7 @@ class Work:
         return b",%b\r\n" % digits if self.is_resp3 else bulk(digits)
 
 
-def run(
+def run[T](
     context: Context,
     arguments: list[bytes],
     documents: Mapping[bytes, Document | None],

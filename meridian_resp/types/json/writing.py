@@ -1,7 +1,5 @@
 """The commands that set, merge and delete values of any type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Lists."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.types.lists.value import List

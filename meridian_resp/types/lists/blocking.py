@@ -1,7 +1,5 @@
 """The list commands that wait until there is an element."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ Positions rise from head to tail and leave gaps. So LREM deletes one record, and
 writes one. When a gap is used up, the nearest elements are spread out.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Final

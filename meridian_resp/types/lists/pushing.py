@@ -1,7 +1,5 @@
 """The commands that add and remove elements at the ends of lists."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ chunk is empty, except the only one of an empty sequence. An index is found by w
 chunks from the nearer end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice, pairwise
 from typing import Final

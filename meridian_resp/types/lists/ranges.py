@@ -1,7 +1,5 @@
 """The commands that read and change elements anywhere in a list."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

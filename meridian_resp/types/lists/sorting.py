@@ -1,11 +1,9 @@
 """SORT: returns the sorted elements of a collection, or the values of keys named by them."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
@@ -37,8 +35,6 @@ if TYPE_CHECKING:
 VALUES: Final = {b"LIMIT": 2, b"GET": 1, b"BY": 1, b"STORE": 1}
 #: Elements per call of `sorted`. 300,000 take 0.8 s, in which a cluster node sends no keepalives.
 _RUN_ELEMENTS: Final = 20_000
-
-_Item = TypeVar("_Item")
 
 
 def _destination(arguments: list[bytes]) -> list[int]:
@@ -280,9 +276,9 @@ def _sorted_elements(
     return [element for _, element in scored]
 
 
-def _sorted(
-    items: Iterator[_Item], key: Callable[[_Item], Any] | None, *, backwards: bool
-) -> list[_Item]:
+def _sorted[Item](
+    items: Iterator[Item], key: Callable[[Item], Any] | None, *, backwards: bool
+) -> list[Item]:
     """Like `sorted`, and also stable."""
     order: dict[str, Any] = {"key": key, "reverse": backwards}
     runs = []

@@ -5,8 +5,6 @@ moves elements from the middle to an end, and `shrink` gives them back. Each ele
 wherever it is.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Sets."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.types.sets.value import Set

@@ -1,7 +1,5 @@
 """The commands of single sets, and SMOVE."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument, check_value

@@ -4,8 +4,6 @@ Results are in the order of the sets that they come from, so they do not depend 
 seed. Small replies of integers are sorted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Final

@@ -1,10 +1,7 @@
 """The value of a set: its members in the order in which they were added.
 
-They are the keys of a dictionary, whose entries the garbage collector never visits. It would visit
-those of a `set` every time.
+They are the keys of a dictionary, which keeps that order.
 """
-
-from __future__ import annotations
 
 from collections.abc import Collection as Members
 from collections.abc import Iterable, Iterator

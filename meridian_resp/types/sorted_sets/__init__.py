@@ -1,7 +1,5 @@
 """Sorted sets."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.types.sorted_sets.value import SortedSet

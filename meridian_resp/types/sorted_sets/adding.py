@@ -1,7 +1,5 @@
 """The commands that add members and change scores."""
 
-from __future__ import annotations
-
 import math
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The sorted set commands that wait until there is a member."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -4,13 +4,11 @@ All members of a set have the score 1. Sources are combined from the smallest to
 Redis, because the order decides how sums are rounded.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import repeat
-from typing import Final, Union
+from typing import Final
 
 import attrs
 
@@ -20,7 +18,7 @@ from meridian_resp.types.sets.value import Set
 from meridian_resp.types.sorted_sets.value import SortedSet
 
 #: What a key holds; None if it does not exist.
-Source = Union[SortedSet, Set, None]
+Source = SortedSet | Set | None
 #: Sources with their weights, the smallest first.
 _Weighted = Sequence[tuple[Source, float]]
 #: Gives the score of a member, None if it has none.

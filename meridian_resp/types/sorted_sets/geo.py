@@ -1,7 +1,5 @@
 """The GEO commands. Positions are members of a sorted set with geohashes as scores."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from itertools import islice

@@ -9,8 +9,6 @@ Constants and order of operations are those of Redis 7.0 (geohash.c and geohash_
 that results are equal to the last digit.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple, Protocol
 

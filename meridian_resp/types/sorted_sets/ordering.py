@@ -1,7 +1,5 @@
 """Sorting the members of a large sorted set in slices of about a millisecond."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice, repeat

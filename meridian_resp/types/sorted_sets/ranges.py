@@ -4,8 +4,6 @@ Every range is found as two positions in the order of the sorted set. So one par
 serve all commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The commands that read single members, and ZSCAN."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.declarations import KEY, LOOK, READ, integer, word

@@ -1,7 +1,5 @@
 """The commands that remove members."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

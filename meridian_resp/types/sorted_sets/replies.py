@@ -3,8 +3,6 @@
 With scores they are flat in RESP2, and have a pair for each member in RESP3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ An order key is the score as eight sortable bytes, then the member. So one compa
 orders by score and then by member, and the garbage collector has no tuples to visit.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Commands for unions, intersections and differences of sorted sets and sets."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

@@ -5,13 +5,11 @@ and drops it at the next change, which is cheaper than updating it. A large one 
 `SortedList`. The first command that needs the order waits while that list is built in slices.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, ClassVar, Final, Union, cast
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import msgspec
 from sortedcontainers import SortedList
@@ -168,7 +166,7 @@ class SortedSet(Collection):
         return self._order
 
     @property
-    def order(self) -> Union[list[bytes], SortedList[bytes]]:
+    def order(self) -> list[bytes] | SortedList[bytes]:
         """The order keys of all members, sorted. Must not be changed.
 
         Raises:
@@ -182,7 +180,7 @@ class SortedSet(Collection):
             )
         return self._order
 
-    def _build_order(self) -> Generator[None, None, None]:
+    def _build_order(self) -> Generator[None]:
         """Builds the order in slices. Several commands may do so at the same time."""
         while self._order is None and len(self.scores) > _ORDERED_AT_ONCE_MAX:
             self.is_needed_whole = True
@@ -226,7 +224,7 @@ class SortedSet(Collection):
             raise CorruptionError("", None, f"a sorted set can't be decoded: {failure}") from None
 
     def records(self) -> Iterator[Element]:
-        return map(named_element, self.scores, map(_SCORE.pack, self.scores.values()))
+        return map(named_element, self.scores, map(_SCORE.pack, self.scores.values()), strict=True)
 
     def load(self, elements: Iterable[Element]) -> None:
         payloads = payloads_by_name(elements)

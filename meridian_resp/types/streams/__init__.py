@@ -1,7 +1,5 @@
 """Streams, with consumer groups."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.types.streams.value import Stream

@@ -1,7 +1,5 @@
 """The commands that add and remove entries: XADD, XTRIM, XDEL, XSETID."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """XGROUP, which creates and removes groups and consumers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import check_value, integer_argument, shown

@@ -6,8 +6,6 @@
 | ACKED | if all groups have read and acknowledged it | |
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import attrs

@@ -4,8 +4,6 @@ The id `milliseconds-sequence` is one integer of 128 bits, so the next id is `id
 never keys of a set or dict: a client can choose integers that all have the same hash.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator

@@ -1,11 +1,9 @@
 """XINFO, which describes a stream, its groups and their consumers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import integer_argument
 from meridian_resp.commands.declarations import KEY
@@ -31,7 +29,6 @@ from meridian_resp.types.streams.value import (
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
 
-Named = TypeVar("Named", Consumer, ConsumerGroup)
 
 SUBJECT: Final = Keys(("RO", "access"), first=2)
 HELP: Final = (
@@ -56,7 +53,7 @@ def _map(fields: Mapping[str, Reply]) -> Reply:
     return Map([(text(name), value) for name, value in fields.items()])
 
 
-def _by_name(items: Mapping[bytes, Named]) -> Iterable[Named]:
+def _by_name[Named: (Consumer, ConsumerGroup)](items: Mapping[bytes, Named]) -> Iterable[Named]:
     return sorted(items.values(), key=attrgetter("name"))
 
 

@@ -1,7 +1,5 @@
 """The commands for delivered entries that are not acknowledged yet."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

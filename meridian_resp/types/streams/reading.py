@@ -1,7 +1,5 @@
 """The commands that read entries: XLEN, XRANGE, XREVRANGE, XREAD and XREADGROUP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
@@ -303,7 +301,7 @@ def xreadgroup(context: Context, arguments: list[bytes]) -> Outcome:
         keys.append(key)
     if keys:
         start, heads = _heads(context, keys)
-        return start + b"".join(map(bytes.__add__, heads, replies))
+        return start + b"".join(map(bytes.__add__, heads, replies, strict=True))
     if read.until_ms is None:
         return NULL_ARRAY
     question = (read.group, *read.keys)

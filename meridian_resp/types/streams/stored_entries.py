@@ -1,7 +1,5 @@
 """The entries of a stream that stays on disk; see keyspace/on_disk.py."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ records. Loading a stream puts the same records, so memory and storage cannot di
 entries is not deleted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterable, Iterator, Sequence

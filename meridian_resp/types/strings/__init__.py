@@ -1,7 +1,5 @@
 """Strings, including those used as bitmaps and HyperLogLogs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meridian_resp.keyspace.pages import PagedString

@@ -1,7 +1,5 @@
 """BITFIELD and BITFIELD_RO: integers of up to 64 bits at any bit offset of a string."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import attrs

@@ -1,7 +1,5 @@
 """Strings as arrays of bits. Bit 0 is the highest bit of the first byte."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterator
 from functools import reduce

@@ -4,8 +4,6 @@ GET and SET without options are the hot path of the server. GET of a plain strin
 in a shard of the cache and one formatting operation; SET records one effect.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import attrs

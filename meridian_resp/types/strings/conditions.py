@@ -3,8 +3,6 @@
 A client releases a lock with `DELEX key IFEQ token`. For long values it can compare digests.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import xxhash

@@ -1,7 +1,5 @@
 """PFADD, PFCOUNT and PFMERGE: approximate counts of distinct elements."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import check_value

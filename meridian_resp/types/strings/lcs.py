@@ -10,8 +10,6 @@ cell, so that backtracking finds the same subsequence and ranges as Redis.
 A table with many cells or many rows is worked on in slices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Final
 

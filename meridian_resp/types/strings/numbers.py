@@ -1,7 +1,5 @@
 """Strings that are numbers: INCR and its family. They keep the key's expiry."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import check_value, integer_argument

@@ -5,8 +5,6 @@ afterwards. It keeps them until it is replaced. A change loads all pages first; 
 not.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.reading import read

@@ -1,7 +1,5 @@
 """Parts of strings: APPEND, GETRANGE, SETRANGE."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import check_grown_value, check_value, integer_argument

@@ -7,8 +7,6 @@
 The highest bit of the cached count marks it as invalid. Decoded registers take one byte each.
 """
 
-from __future__ import annotations
-
 import binascii
 import math
 import re

@@ -1,7 +1,5 @@
 """How one node reacts to late, unexpected and missing bootstrap messages."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

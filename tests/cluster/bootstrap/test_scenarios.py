@@ -1,7 +1,5 @@
 """Runs the files in tests/scenarios/bootstrap."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

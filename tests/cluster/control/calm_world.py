@@ -1,7 +1,5 @@
 """Control planes on a simulated network without faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from cluster.metadata.values import ClusterMap

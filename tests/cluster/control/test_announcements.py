@@ -1,7 +1,5 @@
 """A change of the libraries, and the wait until all live members have it."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.metadata.commands import SetSetting

@@ -1,7 +1,5 @@
 """A data directory is started at a second address, as a copy or because the node has moved."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

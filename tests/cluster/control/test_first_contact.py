@@ -1,7 +1,5 @@
 """A new node notices early that it will not stay alone, so it stops answering for all keys."""
 
-from __future__ import annotations
-
 from attrs import evolve
 
 from cluster.requests import Meet

@@ -3,8 +3,6 @@
 `FORGED_SEED` selects other messages.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Messages and gossip from processes that are not members."""
 
-from __future__ import annotations
-
 from random import Random
 
 from cluster import events

@@ -1,7 +1,5 @@
 """Clusters that are set up with CLUSTER ADDSLOTS, MEET and REPLICATE, with any pauses."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

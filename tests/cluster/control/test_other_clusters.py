@@ -1,7 +1,5 @@
 """Formed clusters never merge."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster import requests as r

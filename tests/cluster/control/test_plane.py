@@ -1,7 +1,5 @@
 """A simulated cluster forms, grows, changes its map and removes nodes."""
 
-from __future__ import annotations
-
 from cluster import requests as r
 from cluster.encoding import encode
 from cluster.identity import Endpoint, NodeId

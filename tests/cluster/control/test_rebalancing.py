@@ -1,7 +1,5 @@
 """Plans, moves and splits in a cluster of simulated control planes."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from msgspec.structs import replace

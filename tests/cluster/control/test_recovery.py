@@ -1,7 +1,5 @@
 """Recovery from the permanent loss of nodes, with and without a majority of voters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A restarted node serves quickly, unless its data directory is an older copy."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.identity import NodeId

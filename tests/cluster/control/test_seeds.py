@@ -1,7 +1,5 @@
 """The first start of nodes that have the same seeds."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

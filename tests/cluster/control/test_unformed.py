@@ -1,7 +1,5 @@
 """Requests to a node that is in no cluster."""
 
-from __future__ import annotations
-
 from cluster import requests as r
 from cluster.metadata.commands import AssignSlots, RemoveMember, SetConfigEpoch, SetSetting
 from cluster.slots import SlotSet

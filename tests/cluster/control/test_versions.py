@@ -1,7 +1,5 @@
 """The protocol version of a cluster follows its oldest member, and never falls."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -4,8 +4,6 @@ Goal: after any damage to a file the start is refused with the name of the file,
 was durable is there. `DAMAGES=1000` tries a thousand directories.
 """
 
-from __future__ import annotations
-
 import os
 from random import Random
 

@@ -1,7 +1,5 @@
 """The bytes of the journal, and where a file of it ends."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

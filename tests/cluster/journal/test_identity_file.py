@@ -1,7 +1,5 @@
 """The file with a node's id and generation."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

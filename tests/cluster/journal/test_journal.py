@@ -1,7 +1,5 @@
 """The journal on a disk with crashes and I/O errors."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import closing
 from random import Random

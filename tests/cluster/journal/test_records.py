@@ -1,7 +1,5 @@
 """The kinds of records."""
 
-from __future__ import annotations
-
 from cluster.journal.records import RecordKind
 from tests.tidy.sources import ROOT
 

@@ -1,7 +1,5 @@
 """The save queue and the writer: order, shared fsyncs and retries."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

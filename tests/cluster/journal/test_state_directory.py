@@ -1,7 +1,5 @@
 """Identity and journal together."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 from pathlib import Path

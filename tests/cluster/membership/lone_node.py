@@ -1,10 +1,7 @@
 """One membership core with simulated peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -19,7 +16,6 @@ OWN = NodeId(new_id(Random(0)))
 PEERS = [NodeId(new_id(Random(1 + i))) for i in range(6)]
 HOME = Endpoint("10.0.0.1", 7400)
 MINE, THEIRS = (ClusterId(new_id(Random(100 + i))) for i in range(2))
-Kind = TypeVar("Kind")
 
 
 def endpoint_of(peer: NodeId) -> Endpoint:
@@ -97,7 +93,7 @@ class LoneNode:
         member = self.core.member(peer)
         return None if member is None else member.status
 
-    def told(self, kind: type[Kind]) -> list[Kind]:
+    def told[Kind](self, kind: type[Kind]) -> list[Kind]:
         """Outputs of a kind."""
         return [output for output in self.said if isinstance(output, kind)]
 
@@ -105,7 +101,7 @@ class LoneNode:
         """The statuses that were reported about a peer."""
         return [c.member.status for c in self.told(MemberChanged) if c.member.node == peer]
 
-    def sent(self, kind: type[Kind]) -> Iterator[tuple[Endpoint, Kind, bool]]:
+    def sent[Kind](self, kind: type[Kind]) -> Iterator[tuple[Endpoint, Kind, bool]]:
         """The sent messages of a kind, each with its receiver and transport."""
         for output in self.said:
             if isinstance(output, SendPacket | SendStream):

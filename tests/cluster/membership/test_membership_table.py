@@ -1,7 +1,5 @@
 """The membership table in SQLite."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Packets of gossip: their bytes, and how much fits into a datagram."""
 
-from __future__ import annotations
-
 import re
 
 from cluster.encoding import decode, encode

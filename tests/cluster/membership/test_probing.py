@@ -1,7 +1,5 @@
 """Probes and local health."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace

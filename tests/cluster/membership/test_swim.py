@@ -1,7 +1,5 @@
 """The interface of the membership core."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from msgspec.structs import replace

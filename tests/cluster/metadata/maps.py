@@ -4,8 +4,6 @@ Most random commands are valid, so that sequences make progress. Some are invali
 and partitions, outdated epochs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 

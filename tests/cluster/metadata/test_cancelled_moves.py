@@ -1,7 +1,5 @@
 """The map lists each node that a move may have made a voter."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """What the commands about datacenters do to the map."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

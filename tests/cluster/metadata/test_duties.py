@@ -1,7 +1,5 @@
 """Changes that the leader proposes by itself."""
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

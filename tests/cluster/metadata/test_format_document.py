@@ -1,7 +1,5 @@
 """The examples of docs/formats/cluster-map.md are executed: decoded, and encoded again."""
 
-from __future__ import annotations
-
 import re
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """The map without members that are lost for good."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

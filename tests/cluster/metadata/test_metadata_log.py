@@ -1,7 +1,5 @@
 """The metadata log on a simulated network: proposals, restarts and changes of voters."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.metadata.commands import MapCommand, RemoveMember, SetSetting

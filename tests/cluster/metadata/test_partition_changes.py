@@ -1,7 +1,5 @@
 """Moves, splits and slots that are placed by hand."""
 
-from __future__ import annotations
-
 from cluster.identity import NodeId
 from cluster.metadata import commands as c
 from cluster.metadata.values import Claim, ClusterMap

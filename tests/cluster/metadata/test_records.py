@@ -1,7 +1,5 @@
 """Recovery of the metadata log from journal records."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

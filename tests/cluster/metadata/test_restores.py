@@ -1,7 +1,5 @@
 """A restored member counts as intact only where it has caught up."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

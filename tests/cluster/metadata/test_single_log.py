@@ -1,7 +1,5 @@
 """One metadata log, with the test as its disk and its peers: durability and invalid input."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Sequence
 from random import Random

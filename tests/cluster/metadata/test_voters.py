@@ -1,7 +1,5 @@
 """The choice of voters for the metadata log."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

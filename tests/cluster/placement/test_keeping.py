@@ -1,7 +1,5 @@
 """Plans keep the copies of a partition, unless the operator has asked for fewer."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from random import Random
 
 from hypothesis import example, given, settings
@@ -118,7 +116,7 @@ def test_a_reshard_is_kept_until_the_slots_are_unpinned() -> None:
 
 def test_members_that_replicate_get_copies_but_do_not_lead() -> None:
     for current in (first_map(6), first_map(6, *THIRDS)):
-        after = settle(run(current, *map(c.SetReplicates, (D, E, F), (A, B, C))))
+        after = settle(run(current, *map(c.SetReplicates, (D, E, F), (A, B, C), strict=True)))
         for node in (D, E, F):
             assert not after.partitions_led_by(node)
             assert len(after.partitions_with(node)) >= 58

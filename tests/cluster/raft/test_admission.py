@@ -1,7 +1,5 @@
 """Messages that no correct member could have sent change nothing."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

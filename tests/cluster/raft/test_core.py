@@ -1,7 +1,5 @@
 """The interface of a Raft member."""
 
-from __future__ import annotations
-
 import typing
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Elections and changes of role."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from msgspec.structs import replace

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from cluster.raft import Propose, Refusal, Snapshot

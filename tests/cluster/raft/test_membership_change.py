@@ -1,7 +1,5 @@
 """Configurations and their changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@
 sections 6 to 8 are in test_paper_members.py.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

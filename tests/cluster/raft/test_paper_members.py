@@ -3,8 +3,6 @@
 Figure 2 and section 5 are in test_paper.py.
 """
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

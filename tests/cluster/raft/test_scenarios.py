@@ -1,7 +1,5 @@
 """Runs the files of tests/scenarios/raft."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

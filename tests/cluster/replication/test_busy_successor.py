@@ -1,7 +1,5 @@
 """A node that runs a long script sends keepalives, but reads no messages."""
 
-from __future__ import annotations
-
 from tests.sim.replication.script import Script
 
 

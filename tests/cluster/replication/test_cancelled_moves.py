@@ -1,7 +1,5 @@
 """A move that is cancelled too late has made voters that the map does not list."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.metadata import partition_changes

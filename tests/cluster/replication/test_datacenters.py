@@ -1,7 +1,5 @@
 """Remote copies and failovers: sequences that random histories seldom meet."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import repeat
 

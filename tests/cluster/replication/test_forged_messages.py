@@ -1,7 +1,5 @@
 """No message from a peer crashes the process or prevents its restart."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """After a recovery, a node that has missed a move or a restore must not lead."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

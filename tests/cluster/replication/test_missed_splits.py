@@ -1,7 +1,5 @@
 """A voter that has missed a split keeps the old records of the parts, as remainders."""
 
-from __future__ import annotations
-
 import errno
 from itertools import count, repeat
 from random import Random

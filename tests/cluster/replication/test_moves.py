@@ -1,7 +1,5 @@
 """Moves, splits, snapshots and lost nodes: sequences that random histories seldom meet."""
 
-from __future__ import annotations
-
 from itertools import repeat
 
 import pytest

@@ -1,7 +1,5 @@
 """Recoveries of the metadata log from a map that is older than the copies."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Which writes survive a power loss, by level and `appendfsync` (docs/consistency.md)."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

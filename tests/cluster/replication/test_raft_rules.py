@@ -1,7 +1,5 @@
 """Rules of Raft whose absence random histories seldom show."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.raft import Role

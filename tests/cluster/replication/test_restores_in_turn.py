@@ -1,7 +1,5 @@
 """Restored nodes may be accepted and started in any order."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.metadata import restores

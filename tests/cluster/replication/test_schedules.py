@@ -1,7 +1,5 @@
 """Sequences of events that random histories seldom meet, one test for each."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Random histories under faults, and rules that are switched off so that some history fails."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 

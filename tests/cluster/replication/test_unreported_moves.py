@@ -1,7 +1,5 @@
 """A majority is lost after a move, and before the map has the new voters."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.metadata.commands import AcceptLoss, SetHome

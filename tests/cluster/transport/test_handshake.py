@@ -1,7 +1,5 @@
 """The handshake and its Hello."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

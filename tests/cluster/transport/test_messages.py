@@ -1,7 +1,5 @@
 """Encoding and decoding of messages between nodes."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

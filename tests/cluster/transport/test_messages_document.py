@@ -1,7 +1,5 @@
 """The examples and tables of docs/protocols/peer.md match the code."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The golden captures of each protocol version match the code."""
 
-from __future__ import annotations
-
 import pytest
 
 from cluster.identity import NodeId

@@ -1,7 +1,5 @@
 """Invalid input is dropped and counted, and does not affect other links."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,7 +36,7 @@ def say(end: PeerEnd, data: bytes) -> None:
     """Send unless the other side has closed already."""
     try:
         end.send(data)
-    except (BrokenPipeError, BlockingIOError):
+    except BrokenPipeError, BlockingIOError:
         return
 
 

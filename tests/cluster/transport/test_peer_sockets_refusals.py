@@ -1,7 +1,5 @@
 """Refused connections are counted by reason and do not affect existing links."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

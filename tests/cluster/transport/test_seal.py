@@ -1,7 +1,5 @@
 """Authentication of datagrams and detection of replays."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

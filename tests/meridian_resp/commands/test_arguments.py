@@ -1,7 +1,5 @@
 """Tests of reading integers from arguments."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.arguments import (

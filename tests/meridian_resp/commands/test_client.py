@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.client import SESSION_BYTES, client_flags, client_line

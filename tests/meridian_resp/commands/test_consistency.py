@@ -1,7 +1,5 @@
 """Tests of CONSISTENCY."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.consistency import LEVELS, parse_level

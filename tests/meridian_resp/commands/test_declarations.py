@@ -1,7 +1,5 @@
 """Tests of the pieces that records share."""
 
-from __future__ import annotations
-
 from meridian_resp.commands import declarations
 from meridian_resp.commands.declarations import integer, word
 from meridian_resp.session.registry import Keys

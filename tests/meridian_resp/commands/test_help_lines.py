@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.help_lines import help_reply, refuse_call, refuse_subcommand

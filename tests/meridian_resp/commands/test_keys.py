@@ -1,7 +1,5 @@
 """Tests of commands on keys of any type. Expected replies were taken from redis-server 7.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.keys import TYPE_REPLIES

@@ -1,7 +1,5 @@
 """Tests of walks and whole databases as commands. Expected replies come from redis-server 7.0."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Commands and options that Redis 7.0 lacks. The replies are those of Redis 8.8 and Valkey 9.1."""
 
-from __future__ import annotations
-
 import hiredis
 import pytest
 

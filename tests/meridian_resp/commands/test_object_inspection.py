@@ -1,7 +1,5 @@
 """Tests of OBJECT. Expected replies were taken from redis-server 7.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.config.choices import EvictionPolicy

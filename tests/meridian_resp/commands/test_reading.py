@@ -1,7 +1,5 @@
 """Tests of reading keys with hits and misses counted."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.reading import read, read_string, string_with_expiry

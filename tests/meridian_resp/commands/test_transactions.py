@@ -1,7 +1,5 @@
 """Tests of transactions. Expected replies were taken from redis-server 7.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.commands.transactions import give_up

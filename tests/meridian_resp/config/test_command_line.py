@@ -1,7 +1,5 @@
 """The command line and its help. Its rules are those of redis-server 7."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

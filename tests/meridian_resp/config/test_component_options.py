@@ -1,7 +1,5 @@
 """The options of storage engine and cluster node."""
 
-from __future__ import annotations
-
 import enum
 import socket
 

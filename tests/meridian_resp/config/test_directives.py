@@ -1,7 +1,5 @@
 """Directives of Redis that are not options of Meridian."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.config.directives import reason_ignored, reason_refused, resembled_directive

@@ -1,7 +1,5 @@
 """From files and a command line to settings."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

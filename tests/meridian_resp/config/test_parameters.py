@@ -1,7 +1,5 @@
 """The table of options."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

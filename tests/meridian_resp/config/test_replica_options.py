@@ -1,7 +1,5 @@
 """The options of a replica."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """CONFIG REWRITE."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

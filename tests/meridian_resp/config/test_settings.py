@@ -1,7 +1,5 @@
 """The live settings: CONFIG GET and SET, hooks and origins."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

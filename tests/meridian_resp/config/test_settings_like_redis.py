@@ -1,7 +1,5 @@
 """CONFIG GET and SET beside a real redis-server 7: the same answers, byte for byte."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

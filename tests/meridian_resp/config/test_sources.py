@@ -1,7 +1,5 @@
 """Reading configuration files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 They have the features of images, compose files and charts that use Redis.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Users in configuration files and ACL files."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Types of option values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The options of a server with workers."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.config.component_options import cluster_options, storage_options

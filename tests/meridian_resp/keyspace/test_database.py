@@ -1,7 +1,5 @@
 """Tests of one database's cache in front of storage."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.errors import WRONG_TYPE, CommandError

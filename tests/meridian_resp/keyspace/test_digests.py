@@ -1,7 +1,5 @@
 """Tests of the signatures that DEBUG DIGEST shows."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Eviction is incremental, but keeps up with new values."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.config.choices import EvictionPolicy

@@ -1,7 +1,5 @@
 """Tests of the expiry index."""
 
-from __future__ import annotations
-
 from itertools import count, islice
 
 from hypothesis import given

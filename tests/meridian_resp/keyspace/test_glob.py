@@ -2,8 +2,6 @@
 expression; both were compared with redis-server 7.0 on random patterns.
 """
 
-from __future__ import annotations
-
 import time
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Tests of the keyspace: effects, versions, failed commits, eviction, restarts."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.config.choices import EvictionPolicy

@@ -5,8 +5,6 @@ step values, counts and whole walks of the keyspace must agree with it, whatever
 flushed, exchanged, undone or restarted.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import cast
 

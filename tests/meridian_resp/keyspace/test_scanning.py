@@ -1,7 +1,5 @@
 """Tests of walking over all keys: SCAN's cursor, KEYS in slices, RANDOMKEY."""
 
-from __future__ import annotations
-
 import random
 import weakref
 from collections import Counter

@@ -1,7 +1,5 @@
 """A sharded dictionary against a plain one."""
 
-from __future__ import annotations
-
 import random
 
 from meridian_resp.keyspace.sharded_dict import ShardedDict, free_items, plain

@@ -1,7 +1,5 @@
 """SCAN of many keys with one hash tag: its cost, and its guarantees while the keys change."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from random import Random

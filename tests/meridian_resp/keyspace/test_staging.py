@@ -1,7 +1,5 @@
 """The databases into which a replica loads a snapshot."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.errors import TickAbandoned

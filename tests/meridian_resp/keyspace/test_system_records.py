@@ -1,7 +1,5 @@
 """Tests of the records that the keyspace keeps about itself."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests of live values."""
 
-from __future__ import annotations
-
 from meridian_resp.keyspace.kinds import TYPE_NAMES, Kind
 from meridian_resp.keyspace.values import NEVER, OVERHEAD_BYTES, Entry, is_living, live_bytes
 from storage.records import TYPE_MASK, RecordType

@@ -1,7 +1,5 @@
 """Tests of WATCH's bookkeeping."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.keyspace.keyspace import Keyspace

@@ -1,7 +1,5 @@
 """Splitting of inline commands: every quoting rule by example, and any argument round trip."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

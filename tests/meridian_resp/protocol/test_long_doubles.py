@@ -1,7 +1,5 @@
 """Tests of 80-bit floating point. Expected values were taken from redis-server 7.0 on x86-64."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 
 import pytest

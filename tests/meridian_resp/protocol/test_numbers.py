@@ -1,7 +1,5 @@
 """Tests of numbers as Redis reads and writes them."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

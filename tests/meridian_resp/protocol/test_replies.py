@@ -1,7 +1,5 @@
 """Tests of reply values and their bytes in both protocol versions."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Bounds that may change at run time, and the error as clients see it."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.protocol.request_limits import (

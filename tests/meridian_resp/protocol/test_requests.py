@@ -1,7 +1,5 @@
 """The fast parser agrees with the strict one on any bytes, in any chunks."""
 
-from __future__ import annotations
-
 import tracemalloc
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The document of the protocol says what the parser does: its examples and texts are executed."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -3,8 +3,6 @@
 Commands here are unknown to Redis, so that each is answered by one line; the error is the last.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The strict parser against the rules of Redis 7.0, one example per rule."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

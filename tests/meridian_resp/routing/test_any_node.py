@@ -1,7 +1,5 @@
 """Any node of a cluster serves any command."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """While followers are slow, heavy writers neither fill the log nor shut out other clients."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

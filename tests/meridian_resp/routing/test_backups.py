@@ -1,7 +1,5 @@
 """The commands behind backup and restore, while partitions change, in virtual time."""
 
-from __future__ import annotations
-
 import errno
 import math
 import struct

@@ -1,7 +1,5 @@
 """What a server serves while a split or a snapshot changes its copy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients of servers in two datacenters."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 

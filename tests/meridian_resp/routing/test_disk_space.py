@@ -1,7 +1,5 @@
 """Deleted data leaves the disk, also after snapshots and splits."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.abc import Clock

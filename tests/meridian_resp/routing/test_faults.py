@@ -1,7 +1,5 @@
 """Whole servers under random faults, and under faults that chance rarely arranges."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fields that expire, at replicas and across changes of the leader."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from msgspec.structs import replace

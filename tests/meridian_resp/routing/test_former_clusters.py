@@ -1,7 +1,5 @@
 """A node that forms a new cluster takes over the keys of its former one."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

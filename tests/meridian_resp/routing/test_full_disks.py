@@ -1,7 +1,5 @@
 """Most replicas of a key have a full disk."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

@@ -1,7 +1,5 @@
 """JSON documents through any node, at replicas and across a change of the leader."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

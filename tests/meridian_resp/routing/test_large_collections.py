@@ -1,7 +1,5 @@
 """Collections with one record per element in replicated partitions."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from random import Random
 from typing import Any

@@ -3,8 +3,6 @@
 Otherwise a lock would end while its client still relies on it.
 """
 
-from __future__ import annotations
-
 import pytest
 from trio.testing import MockClock
 

@@ -1,7 +1,5 @@
 """Clients that close their connections while commands or replies are pending."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """What each consistency level promises when nodes fail (docs/consistency.md)."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

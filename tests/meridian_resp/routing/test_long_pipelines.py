@@ -1,7 +1,5 @@
 """A forwarded pipeline may take longer than `cluster-forward-timeout` while it advances."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

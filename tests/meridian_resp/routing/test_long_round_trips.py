@@ -1,7 +1,5 @@
 """A cluster works although its messages take hundreds of milliseconds."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

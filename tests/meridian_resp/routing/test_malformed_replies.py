@@ -1,7 +1,5 @@
 """A node checks the replies of other nodes before it joins them."""
 
-from __future__ import annotations
-
 import pytest
 from trio.abc import Clock
 

@@ -1,7 +1,5 @@
 """A server never collects old reference cycles, so each cycle that it drops is a memory leak."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Iterator

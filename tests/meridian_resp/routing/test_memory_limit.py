@@ -1,7 +1,5 @@
 """`maxmemory` in a cluster: each node limits the partitions that it leads."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.abc import Clock

@@ -1,7 +1,5 @@
 """A subscription takes effect at once, because clients such as redis-py do not wait for it."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.abc import Clock

@@ -1,7 +1,5 @@
 """MIGRATE and RESTORE in a cluster, when something happens before they have finished."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A voter is away while others restart. They may run on older copies without notice."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

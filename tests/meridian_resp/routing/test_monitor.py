@@ -1,7 +1,5 @@
 """MONITOR shows a command once on the client's node, and once on another node that runs it."""
 
-from __future__ import annotations
-
 import pytest
 from trio.abc import Clock
 

@@ -1,7 +1,5 @@
 """Collections that stay on disk, while storage lags behind the log and leaders change."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A client's requests take effect once and in order, whichever way each of them takes."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

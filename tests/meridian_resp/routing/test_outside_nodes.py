@@ -1,7 +1,5 @@
 """Clients of a node that is not in its cluster must not wait for what cannot arrive."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from msgspec.structs import replace

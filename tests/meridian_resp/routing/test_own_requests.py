@@ -1,7 +1,5 @@
 """Requests that a node has forwarded to itself, beside the commands that it runs directly."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.abc import Clock

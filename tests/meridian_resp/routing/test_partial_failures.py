@@ -1,7 +1,5 @@
 """Replies while some partitions are electing, splitting or without a quorum, and others work."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """A reply confirms or shows only what enough replicas have, on the less common paths too."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

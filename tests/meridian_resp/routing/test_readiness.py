@@ -1,7 +1,5 @@
 """After a lost disk, a worker is ready only when the other workers of its machine have copies."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """What clients get from a replica that has only the records from before a split, or its map."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.abc import Clock

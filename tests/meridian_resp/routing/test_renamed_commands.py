@@ -1,7 +1,5 @@
 """`rename-command` for the commands that a node sends in place of its client's."""
 
-from __future__ import annotations
-
 import pytest
 from trio.abc import Clock
 

@@ -1,7 +1,5 @@
 """Copies that are damaged or differ are found and replaced."""
 
-from __future__ import annotations
-
 import errno
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The statistics of a cluster node show what its clients have experienced."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.abc import Clock

@@ -1,7 +1,5 @@
 """After a restore of older copies, a node saves its keys before it discards any."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Collection, Sequence
 from itertools import count

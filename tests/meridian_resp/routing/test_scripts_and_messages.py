@@ -1,7 +1,5 @@
 """Scripts, blocked clients and subscribers through any node, and across a change of leader."""
 
-from __future__ import annotations
-
 import hashlib
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """Search indexes through any node, across a change of the leader, and without a partition."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import shlex

@@ -1,7 +1,5 @@
 """Partitions get leaders even if an fsync takes longer than the election timeout."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock

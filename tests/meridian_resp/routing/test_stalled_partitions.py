@@ -1,7 +1,5 @@
 """A partition whose leader cannot commit is reported as unserved."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from msgspec.structs import replace

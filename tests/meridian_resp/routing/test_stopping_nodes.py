@@ -1,7 +1,5 @@
 """A node begins to stop while a partition changes. Clients see only a short delay."""
 
-from __future__ import annotations
-
 import math
 
 import trio

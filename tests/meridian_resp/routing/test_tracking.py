@@ -1,7 +1,5 @@
 """Client-side caching in a cluster. Server 1 leads the key A, 2 follows, 4 has no copy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The permissions of a client's own node hold wherever its commands run."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """WATCH in a cluster: missing keys, whose tombstones may be gone by EXEC, and stale replicas."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

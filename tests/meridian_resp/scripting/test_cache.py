@@ -1,7 +1,5 @@
 """Which scripts stay in the cache."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

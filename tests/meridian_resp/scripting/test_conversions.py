@@ -1,7 +1,5 @@
 """Replies as values for Lua."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 
 from meridian_resp.scripting.conversions import value_of

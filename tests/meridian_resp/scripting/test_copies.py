@@ -1,7 +1,5 @@
 """A script cannot make Python keep many copies of a string that Lua has only once."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 

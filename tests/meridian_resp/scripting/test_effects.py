@@ -1,7 +1,5 @@
 """What scripts write: one batch, in the client's database, on the node that has the keys."""
 
-from __future__ import annotations
-
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash
 from tests.harness.failing_files import crash_at
 from tests.harness.simulated_server import SimulatedServer, request

@@ -1,7 +1,5 @@
 """Scripts that run too long or take too much memory, and the other clients meanwhile."""
 
-from __future__ import annotations
-
 import errno
 import gc
 from collections.abc import Callable

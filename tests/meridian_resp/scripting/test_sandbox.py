@@ -1,7 +1,5 @@
 """Scripts that use Lua in unusual ways get a reply, and do not harm the server."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.scripting import interpreter

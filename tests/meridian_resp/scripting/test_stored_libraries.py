@@ -1,7 +1,5 @@
 """Function libraries on the disk of a server that is in no cluster yet."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

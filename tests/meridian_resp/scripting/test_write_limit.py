@@ -1,7 +1,5 @@
 """A script or transaction that writes more than `transaction-size-max-bytes` is undone."""
 
-from __future__ import annotations
-
 import pytest
 from trio.abc import Clock
 

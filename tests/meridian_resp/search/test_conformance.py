@@ -3,8 +3,6 @@
 The expected results follow the grammars and the source of RediSearch 2.10 and of Redis 8.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

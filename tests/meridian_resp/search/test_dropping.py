@@ -1,7 +1,5 @@
 """FT.DROPINDEX with DD deletes the documents of the index, and nothing else."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

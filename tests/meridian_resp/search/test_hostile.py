@@ -1,7 +1,5 @@
 """Requests and stored definitions that try to stall the server, or to get a wrong answer."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys

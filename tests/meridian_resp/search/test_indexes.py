@@ -1,7 +1,5 @@
 """Definitions, permissions and limits of indexes, and queries that run beside other commands."""
 
-from __future__ import annotations
-
 import errno
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Another client acts in each possible tick of a query, a build or FT.DROPINDEX with DD."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count, groupby
 from typing import Any

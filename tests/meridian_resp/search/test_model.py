@@ -1,7 +1,5 @@
 """After any commands and faults, each query finds what a look at all keys finds."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Callable

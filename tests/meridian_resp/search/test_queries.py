@@ -3,8 +3,6 @@
 The expected results follow the documentation and the source of RediSearch 2.10.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from typing import Any

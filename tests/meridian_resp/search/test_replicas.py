@@ -1,7 +1,5 @@
 """Indexes on a replica. tests/process/test_replicaof.py has the link to its primary."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.search import arguments

@@ -1,7 +1,5 @@
 """The history of throughput and latency on the status page."""
 
-from __future__ import annotations
-
 from meridian_resp.server.activity import COMMANDS_MAX, INTERVALS_MAX, Activity
 from meridian_resp.session.statistics import DURATION_BOUNDS_S, CommandStatistics
 

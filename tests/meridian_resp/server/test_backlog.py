@@ -1,7 +1,5 @@
 """When PSYNC continues. tests/process/test_partial_syncs.py has real replicas."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 from typing import TYPE_CHECKING

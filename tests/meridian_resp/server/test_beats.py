@@ -1,7 +1,5 @@
 """Regular work is done once per period, by the task or by the busy reactor."""
 
-from __future__ import annotations
-
 import math
 
 import trio

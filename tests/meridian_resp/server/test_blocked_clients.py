@@ -1,7 +1,5 @@
 """Blocked clients beside failing logs, pauses, deadlines and fsyncs."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

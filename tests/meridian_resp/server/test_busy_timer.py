@@ -1,7 +1,5 @@
 """The signal that interrupts long ticks."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

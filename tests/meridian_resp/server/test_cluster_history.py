@@ -1,7 +1,5 @@
 """The history of events."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import trio

@@ -1,7 +1,5 @@
 """Metrics of a node of a cluster."""
 
-from __future__ import annotations
-
 import math
 
 from cluster.membership.heartbeats import PhiReading

@@ -1,7 +1,5 @@
 """What a node knows of its cluster at one moment."""
 
-from __future__ import annotations
-
 import json
 
 from attrs import evolve

@@ -1,7 +1,5 @@
 """Statistics gathered from the parts of a node."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

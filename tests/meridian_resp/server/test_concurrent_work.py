@@ -1,7 +1,5 @@
 """The memory of long JSON commands and indexing does not grow with their number."""
 
-from __future__ import annotations
-
 import gc
 import json
 import tracemalloc

@@ -1,7 +1,5 @@
 """Conditions of the node: pauses, monitors, refusals, and what follows for each session."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

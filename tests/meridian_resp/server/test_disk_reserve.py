@@ -1,7 +1,5 @@
 """A server that has filled its disk can be brought back by deleting keys."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

@@ -1,7 +1,5 @@
 """Dispatch: the plain and the gated path, transactions, levels, and failing handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 
@@ -74,7 +72,7 @@ class Shelf:
         self.is_loaded = False
         self.loads = 0
 
-    def load(self) -> Generator[None, None, None]:
+    def load(self) -> Generator[None]:
         """Take two slices."""
         self.loads += 1
         yield
@@ -114,7 +112,7 @@ BREAKING: tuple[CommandSpec, ...] = tuple(
 def test_the_error_of_a_load_is_muted_like_any_reply(
     mode: str, following: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def load() -> Generator[None, None, None]:
+    def load() -> Generator[None]:
         yield
         raise StorageError("planted")
 

@@ -1,7 +1,5 @@
 """Error codes that scripts invent must not disturb INFO, the metrics or the alerts."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Active expiry: index, sweep, CPU share and pauses."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable
 from itertools import pairwise

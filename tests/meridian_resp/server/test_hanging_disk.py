@@ -1,7 +1,5 @@
 """An fsync of the log neither fails nor returns, as on a network volume that is gone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Hostile bytes over a whole server: nothing ends it, and others still get service."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

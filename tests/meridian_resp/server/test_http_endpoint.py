@@ -3,8 +3,6 @@
 Memory streams run under a virtual clock, so that timeouts pass at once.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import socket

@@ -1,7 +1,5 @@
 """The HTTP endpoint on a node."""
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

@@ -1,7 +1,5 @@
 """The port to the operating system: epoll with Trio, and listening sockets."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

@@ -10,8 +10,6 @@ Buffers and limits are small, so that short pipelines exceed them. The invariant
   or has closed only its sending side.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Accepting connections; failures of it are survived."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """The process's log."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

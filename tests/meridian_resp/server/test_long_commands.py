@@ -1,7 +1,5 @@
 """Commands over several ticks: tasks of their own, their order, their end with the client."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Generator
 

@@ -1,7 +1,5 @@
 """`maxmemory` with each policy: which keys are deleted, and what is refused."""
 
-from __future__ import annotations
-
 import hashlib
 from unittest.mock import patch
 

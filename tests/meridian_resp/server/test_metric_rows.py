@@ -1,7 +1,5 @@
 """The table of metrics without labels."""
 
-from __future__ import annotations
-
 from meridian_resp.server.metric_rows import SERVER_ROWS, STORAGE_ROWS, MetricKind
 from meridian_resp.session.statistics import ServerStatistics
 from storage import StorageStatistics

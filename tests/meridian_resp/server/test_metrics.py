@@ -1,7 +1,5 @@
 """The names, labels, values and documentation of metrics."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from pathlib import Path

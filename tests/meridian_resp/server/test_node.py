@@ -1,7 +1,5 @@
 """The node: its parts wired together, its regular work, and settings that change."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Sending: parts, slow readers, limits, and when reading stops."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The link of a replica, without sockets and threads. A test decides when the primary answers."""
 
-from __future__ import annotations
-
 import errno
 import inspect
 import math

@@ -1,7 +1,5 @@
 """A command that waits for data ends, even if other clients keep making that data useless."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Published messages beside failing logs and fsyncs. compat_tests/test_pubsub.py has the rest."""
 
-from __future__ import annotations
-
 import errno
 
 from meridian_resp.config.choices import AppendFsync

@@ -1,7 +1,5 @@
 """Random commands from several clients at once; see sim/command_simulation.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

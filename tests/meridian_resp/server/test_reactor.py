@@ -1,7 +1,5 @@
 """The reactor's rules: turns, ticks, order, the log, and the end of connections."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

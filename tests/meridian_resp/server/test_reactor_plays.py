@@ -5,8 +5,6 @@ pipeline, read slowly, pause the server, or disconnect. Each client compares its
 byte. Its counter must lie between the acknowledged increments and those sent.
 """
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """How much the reactor reads from a socket, and from how many in a tick."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """A read of storage fails in the middle of other work. Only what needs the record is affected."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """What a client gets after SYNC. compat_tests/test_replicas.py has a real Redis as the replica."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING

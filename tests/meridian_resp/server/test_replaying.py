@@ -1,7 +1,5 @@
 """A replica on the simulated disk. tests/process/test_scripted_primary.py has its link."""
 
-from __future__ import annotations
-
 import errno
 import zlib
 from contextlib import nullcontext

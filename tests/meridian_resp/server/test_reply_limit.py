@@ -1,7 +1,5 @@
 """`client-output-buffer-limit` limits the memory that a short request with a long reply takes."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """SAVE and BGSAVE."""
 
-from __future__ import annotations
-
 import errno
 
 import trio

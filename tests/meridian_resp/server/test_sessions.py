@@ -1,7 +1,5 @@
 """The registry of clients: number, limits and notification of disconnects."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulated_server import SimulatedServer

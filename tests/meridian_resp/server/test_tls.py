@@ -1,7 +1,5 @@
 """The TLS layer on real sockets, step by step: it hides no data, and bounds its handshakes."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

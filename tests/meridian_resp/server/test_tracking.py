@@ -1,7 +1,5 @@
 """Invalidations beside undone ticks, long reads and limits. compat_tests has the rest."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.config.choices import AppendFsync, EvictionPolicy

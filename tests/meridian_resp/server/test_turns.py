@@ -1,7 +1,5 @@
 """Turns: sessions that write much wait while flushes are behind, and only they do."""
 
-from __future__ import annotations
-
 import pytest
 
 from meridian_resp.session.context import Context

@@ -1,7 +1,5 @@
 """Permissions on the paths of dispatch that Redis does not have, or does not check."""
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path
 from typing import Any

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from meridian_resp.session.cluster_port import SlotMarks
 from tests.harness.fake_cluster import node_id
 

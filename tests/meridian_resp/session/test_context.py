@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.harness.simulated_server import SimulatedServer
 
 

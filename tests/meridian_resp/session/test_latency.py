@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from meridian_resp.session.latency import SAMPLES_MAX, LatencyMonitor, LatencySample
 
 

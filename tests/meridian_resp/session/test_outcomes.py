@@ -1,7 +1,5 @@
 """Tests of work in slices."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 from meridian_resp.protocol.replies import OK, Reply

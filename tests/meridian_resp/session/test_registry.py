@@ -1,7 +1,5 @@
 """Tests of command records and of the table made from them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

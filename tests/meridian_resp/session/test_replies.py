@@ -1,7 +1,5 @@
 """The reply queue of a session: order, waiting, errors, sizes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands ready to run, their counters, and the tables made of them."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The state of a session."""
 
-from __future__ import annotations
-
 from meridian_resp.protocol.replies import Map, text
 from meridian_resp.session.session import ReplyMode
 from tests.harness.simulated_server import SimulatedServer

@@ -1,7 +1,5 @@
 """The objects that INFO and metrics read."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

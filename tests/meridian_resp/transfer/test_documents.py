@@ -1,7 +1,5 @@
 """JSON documents in the payloads of DUMP and RESTORE."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """MIGRATE on a single server: undone ticks, fsyncs, and events while the target is silent."""
 
-from __future__ import annotations
-
 import gc
 import socket
 from random import Random

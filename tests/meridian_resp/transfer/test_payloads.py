@@ -1,7 +1,5 @@
 """Hostile payloads. compat_tests/test_dump.py exchanges valid ones with redis-server."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The stream of a primary, as a replica divides it."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 
 import pytest

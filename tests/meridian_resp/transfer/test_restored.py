@@ -1,7 +1,5 @@
 """Whatever MERIDIAN RESTORE-KEY accepts is a value that all commands can use."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 

@@ -6,8 +6,6 @@ must have every acknowledged request, after a power loss a state since the last 
 part of a request. `LONG_TESTS=1` runs more histories.
 """
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 from typing import Any

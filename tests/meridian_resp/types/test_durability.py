@@ -1,7 +1,5 @@
 """Acknowledged changes of collections survive a kill at every system call."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.crashable_files import CrashableFileSystem, SimulatedCrash

@@ -1,12 +1,9 @@
 """Random elements and scans of every type that keeps its elements in a dictionary."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import Counter
 from collections.abc import Iterable
-from typing import Union
 
 import pytest
 
@@ -15,7 +12,7 @@ from meridian_resp.keyspace.jobs import NotInMemory
 from meridian_resp.types.hashes.value import Hash
 from meridian_resp.types.sets.value import Set
 
-Value = Union[Hash, Set]
+Value = Hash | Set
 
 each_type = pytest.mark.parametrize("collection", [Hash, Set])
 

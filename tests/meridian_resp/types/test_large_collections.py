@@ -1,7 +1,5 @@
 """Collections with one record per element: what they write, and who waits for them."""
 
-from __future__ import annotations
-
 import errno
 import gc
 from functools import partial

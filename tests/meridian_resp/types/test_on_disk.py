@@ -1,7 +1,5 @@
 """Collections that stay on disk: their replies, their memory, and when they are loaded."""
 
-from __future__ import annotations
-
 import errno
 import tracemalloc
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The costs of a collection of constant size do not grow with the number of past elements."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

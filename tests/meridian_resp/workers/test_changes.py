@@ -1,7 +1,5 @@
 """All workers get the changes of settings and users in one order, also if one of them is slow."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import Any
 from unittest.mock import Mock

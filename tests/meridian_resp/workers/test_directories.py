@@ -1,7 +1,5 @@
 """No start on the directory of workers may hide keys."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """DBSIZE and INFO on the shared port. Workers count one by one, while partitions may move."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

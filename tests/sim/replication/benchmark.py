@@ -6,8 +6,6 @@ One node leads all partitions. Each SET writes one key of a random partition; a 
 arrive together. The storage engine is a dict, the messages are encoded and decoded.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

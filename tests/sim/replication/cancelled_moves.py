@@ -4,8 +4,6 @@ Most nodes of the move are down meanwhile, and return while clients write. No ma
 remaining voter has applied may be lost, even if the map does not list that voter.
 """
 
-from __future__ import annotations
-
 from cluster.metadata.commands import CancelMove, StartMoves
 from cluster.metadata.unreported_moves import nodes_to_ask
 from cluster.replication.configuration import decode_configuration

@@ -1,7 +1,5 @@
 """Checks invariants across all nodes after each step."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from itertools import pairwise

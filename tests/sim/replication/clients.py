@@ -1,7 +1,5 @@
 """Clients with one command at a time, and the history of their results."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Commands of the simulated clients. Servers and the linearizability checker share them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from random import Random
 

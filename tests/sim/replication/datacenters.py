@@ -11,8 +11,6 @@ In all histories, a datacenter that has had a copy of each slot must always have
 failover may empty only the slots that the operator was shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from itertools import product
 from random import Random

@@ -5,8 +5,6 @@ keeps what was fsynced, and the records after it up to a random one. Unlike the 
 this store does not fsync its log at a start, so a power loss can also undo writes from before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Protocol

@@ -1,13 +1,10 @@
 """The storage engine on the simulated disk, in place of the small store of `disk`."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from os import strerror
 from random import Random
-from typing import TypeVar
 
 import attrs
 import trio
@@ -24,7 +21,6 @@ from storage.options import StorageOptions
 from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.sim.replication.disk import Disk, Killed, Records, Snapshot, without_obsolete
 
-Result = TypeVar("Result")
 OPTIONS = StorageOptions(
     "simulated",
     segment_bytes_override=2048,
@@ -182,7 +178,7 @@ class EngineStore:
         trio.run(step, clock=trio.testing.MockClock(autojump_threshold=0))
         self.disk.synced = self.synced_offset
 
-    def _run_with_background(self, work: Callable[[], Awaitable[Result]]) -> Result:
+    def _run_with_background[Result](self, work: Callable[[], Awaitable[Result]]) -> Result:
         """Run something that may wait for a flush."""
         if self.disk.is_full or self.engine.refusal is not None:
             raise DiskFullError("the disk is full")

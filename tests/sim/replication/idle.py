@@ -6,8 +6,6 @@ The node and its peers have real cores, without sockets. The peers have only the
 share with it, and the other nodes are not simulated.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from random import Random

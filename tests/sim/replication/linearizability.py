@@ -5,8 +5,6 @@ The search of Wing and Gong, with Lowe's cache of visited states: "Testing for l
 start, or never.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """The cluster map of a simulation, in place of the metadata log and the planner."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace

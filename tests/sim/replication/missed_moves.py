@@ -5,8 +5,6 @@ with old maps run and the network is divided at random. No write that is acknowl
 recovery may be lost, and no marker that a remaining voter has applied.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 import attrs

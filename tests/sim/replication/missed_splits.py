@@ -8,8 +8,6 @@ Each slot gets a marker key at the start. A voter must always have the markers o
 end all copies must have them, unless a partition has lost all its voters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """How a history is mixed: how often which fault happens, and what the clients do."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -5,8 +5,6 @@ lost, and so are their maps. Each slot must be served again, with the newest mar
 remaining node has applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -3,8 +3,6 @@
 `planted("marked_votes")` is a context manager. The text beside each rule is the rule, not the bug.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from unittest.mock import patch

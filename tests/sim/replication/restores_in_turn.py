@@ -5,8 +5,6 @@ map lacks the last moves, or one more node is declared lost in between. No marke
 voter has applied may be lost, and no write that is acknowledged after the last step.
 """
 
-from __future__ import annotations
-
 from cluster.metadata.commands import AcceptOldCopy
 from cluster.metadata.unreported_moves import nodes_to_ask
 from tests.sim.replication.disk import Disk

@@ -1,10 +1,7 @@
 """Histories written by hand: the nodes of a `World`, without faults of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
-from typing import TypeVar
 
 from cluster.replication.group import Group
 from cluster.replication.messages import (
@@ -42,7 +39,6 @@ CALM: dict[str, object] = {
     "reads": (99,),
 }
 STEP_S = 0.002
-M = TypeVar("M")
 
 
 class Script(World):
@@ -236,7 +232,7 @@ class Script(World):
         process.core.receive(process.connections[sender][1], messages, self.clock(name))
         self.run_ticks(name, seconds=0.01)
 
-    def unread(self, direction: str, kind: type[M]) -> list[M]:
+    def unread[M](self, direction: str, kind: type[M]) -> list[M]:
         """Return the messages of a kind that are on their way."""
         sender, name = direction
         queue = self.processes[sender].connections[name][0].queues[name]

@@ -4,8 +4,6 @@ The server does what Meridian's server must do with the core, in the same order.
 are ahead of the storage engine, so a leader sees its uncommitted writes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -240,7 +238,7 @@ class Process:
             self.is_woken = True
             try:
                 steps.append(next(job))
-            except (StopIteration, StorageError):
+            except StopIteration, StorageError:
                 del self.jobs[key]
         return steps
 

@@ -1,7 +1,5 @@
 """Runs histories: `python -m tests.sim.replication.simulation --seeds 1000`."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import logging

@@ -5,8 +5,6 @@ the mixture of faults, and what happens in which order. At the end the faults st
 replicas must become equal.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import Counter
 from collections.abc import Callable, Sequence

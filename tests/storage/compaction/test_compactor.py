@@ -1,7 +1,5 @@
 """Compaction steps of an engine."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

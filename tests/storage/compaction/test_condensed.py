@@ -1,7 +1,5 @@
 """The bytes of a condensed segment: what is read is what was written, or an error."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

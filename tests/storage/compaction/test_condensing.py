@@ -1,7 +1,5 @@
 """Flushing a memtable with many overwrites from a condensed copy."""
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import AsyncIterator
@@ -205,7 +203,7 @@ async def test_a_crash_in_the_middle_leaves_the_log(mode: str) -> None:
         files.on_call = CrashAt(files.calls + crash_at)
         try:
             await engine.background_step()
-        except (SimulatedCrash, BaseExceptionGroup):
+        except SimulatedCrash, BaseExceptionGroup:
             found = files.crash_clone(Random(crash_at), mode)
             again, _ = open_engine(found)
             assert_newest(again, 1)

@@ -1,7 +1,5 @@
 """Running jobs here, or in workers with a fall-back."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from pathlib import Path
 from shutil import copytree

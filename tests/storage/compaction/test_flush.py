@@ -1,7 +1,5 @@
 """Flush against the memtable: the same records in the table as in memory."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Flushing seals, on an engine whose tasks are stepped by hand."""
 
-from __future__ import annotations
-
 import errno
 
 import trio

@@ -1,7 +1,5 @@
 """Deleted data leaves the disk although no level is due."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator
 from random import Random

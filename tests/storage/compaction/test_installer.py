@@ -1,7 +1,5 @@
 """Installing edits."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import Any

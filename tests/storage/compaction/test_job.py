@@ -1,7 +1,5 @@
 """Jobs and results: encoding and decoding, and the edits they lead to."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Compaction, compared with a model of the visible records."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from hypothesis import given

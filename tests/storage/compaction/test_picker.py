@@ -1,7 +1,5 @@
 """The picker: its jobs keep the levels valid, and compaction always finishes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The worker pool with real processes: results, deaths, cancellation, no orphans."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

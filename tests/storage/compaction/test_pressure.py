@@ -1,7 +1,5 @@
 """Back-pressure: first the workers get more CPU, then writers are slowed."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

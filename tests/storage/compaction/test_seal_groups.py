@@ -1,7 +1,5 @@
 """Which seals are flushed together, and which wait for more."""
 
-from __future__ import annotations
-
 import pytest
 
 from storage.batch_format import HEADER_BYTES, encode_batch

@@ -1,7 +1,5 @@
 """Setting damaged tables aside preserves the order in which reads check tables."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

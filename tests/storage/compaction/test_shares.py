@@ -1,7 +1,5 @@
 """The shared memory with the CPU shares of workers."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

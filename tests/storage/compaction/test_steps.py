@@ -1,7 +1,5 @@
 """The small steps that replace large merges on a full disk keep all data, also in a crash."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

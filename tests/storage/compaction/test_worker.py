@@ -1,7 +1,5 @@
 """The worker process, seen over its pipes; and its throttle."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Version edits: encoding and decoding."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

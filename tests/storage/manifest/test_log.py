@@ -1,7 +1,5 @@
 """The manifest log: durable edits, torn writes, rotation and failed appends."""
 
-from __future__ import annotations
-
 import errno
 from contextlib import suppress
 from random import Random
@@ -221,7 +219,7 @@ def test_edits_that_a_restart_has_read_survive_a_power_failure(hook, rotate_byte
         files.on_call = hook(files.calls + number)
         try:
             log.append(value(3))
-        except (SimulatedCrash, OSError):
+        except SimulatedCrash, OSError:
             pass
         restarted = files.process_clone()
         log = open_manifest(restarted, rotate_bytes=rotate_bytes)

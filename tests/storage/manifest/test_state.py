@@ -1,7 +1,5 @@
 """The manifest's state: applying edits, and the snapshot that replaces them."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

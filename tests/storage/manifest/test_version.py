@@ -1,7 +1,5 @@
 """Versions: layouts stay right under random edits, and answer which tables matter."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

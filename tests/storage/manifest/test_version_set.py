@@ -1,7 +1,5 @@
 """A table file is removed exactly when no pinned version contains it."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 

@@ -1,7 +1,5 @@
 """Blocks: round trips and detection of damage."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The bloom filter: no false negatives, and the documented rates of false positives."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

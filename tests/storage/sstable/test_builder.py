@@ -1,7 +1,5 @@
 """The table builder: order, metadata, equal input gives equal bytes."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

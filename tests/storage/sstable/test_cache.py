@@ -1,7 +1,5 @@
 """The block cache: its size limit and eviction."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The footer and the document of the format."""
 
-from __future__ import annotations
-
 import pytest
 
 from storage.codec import checksum

@@ -1,7 +1,5 @@
 """The table reader, compared with a dict, and with damaged files."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -99,7 +97,7 @@ def _answers_are_right_or_refused(files, metadata):
         try:
             if opened(files, 1, metadata).get(key) != ENTRIES[key]:
                 return False
-        except (CorruptionError, FormatVersionError):
+        except CorruptionError, FormatVersionError:
             continue
     return True
 

@@ -1,7 +1,5 @@
 """A sorted run: many disjoint tables read like one."""
 
-from __future__ import annotations
-
 import itertools
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Log segments that are in tables: archived, kept while that fails, removed."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The segment header and its mark."""
 
-from __future__ import annotations
-
 import pytest
 
 from storage.errors import CorruptionError, FormatVersionError

@@ -1,7 +1,5 @@
 """Reading a segment up to its end."""
 
-from __future__ import annotations
-
 import pytest
 
 from storage.errors import CorruptionError

@@ -1,7 +1,5 @@
 """Recovery of the log: torn ends are dropped, damage to durable bytes is refused."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

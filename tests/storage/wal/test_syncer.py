@@ -1,7 +1,5 @@
 """Making the log durable, and repairing after a failed sync."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

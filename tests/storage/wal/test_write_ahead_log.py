@@ -1,7 +1,5 @@
 """The write-ahead log: rotation, syncs, and rewriting after a failed sync."""
 
-from __future__ import annotations
-
 import errno
 import gc
 from itertools import count

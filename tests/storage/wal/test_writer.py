@@ -1,7 +1,5 @@
 """Appending to a segment, and undoing a failed append."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """Ports for the servers that the benchmarks start."""
 
-from __future__ import annotations
-
 import pytest
 
 from compat_tests.ports import free_port

@@ -1,7 +1,5 @@
 """The own load generator against a server that answers as told."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

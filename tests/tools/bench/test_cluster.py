@@ -1,7 +1,5 @@
 """`meridian-bench cluster`, and its load for etcd."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """The comparison of two servers."""
 
-from __future__ import annotations
-
 import os
 import threading
 

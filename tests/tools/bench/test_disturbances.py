@@ -1,7 +1,5 @@
 """The disturbing clients of the mixed benchmark."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`meridian-bench growth` against a real server."""
 
-from __future__ import annotations
-
 from tools.bench import growth
 
 

@@ -1,7 +1,5 @@
 """Percentiles from buckets against percentiles from all values."""
 
-from __future__ import annotations
-
 import math
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The cost of idle connections."""
 
-from __future__ import annotations
-
 import resource
 import shutil
 

@@ -1,7 +1,5 @@
 """The description of the machine in a report."""
 
-from __future__ import annotations
-
 import datetime
 import os
 

@@ -1,7 +1,5 @@
 """The command line of meridian-bench."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Normal clients beside troublesome ones."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """`meridian-bench moves` with real processes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

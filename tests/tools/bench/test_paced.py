@@ -1,7 +1,5 @@
 """Normal clients: steady rate, latencies from the moment a request was due."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

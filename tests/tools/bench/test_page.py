@@ -1,7 +1,5 @@
 """The page of results."""
 
-from __future__ import annotations
-
 from tests.tools.bench.test_idle import COST
 from tests.tools.bench.test_report import MACHINE, RESULT
 from tools.bench.idle import IdleResult

@@ -1,7 +1,5 @@
 """`meridian-bench run` on a server that has data and a password."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The progress bar."""
 
-from __future__ import annotations
-
 import io
 
 from tools.bench.progress import Progress

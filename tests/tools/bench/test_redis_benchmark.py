@@ -1,7 +1,5 @@
 """Reading what redis-benchmark prints."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

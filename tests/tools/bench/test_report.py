@@ -1,7 +1,5 @@
 """How results are written."""
 
-from __future__ import annotations
-
 import json
 
 from tools.bench.compare import Comparison, Figures, Row, Settings

@@ -1,7 +1,5 @@
 """The commands of a run."""
 
-from __future__ import annotations
-
 import hiredis
 
 from tools.bench.workload import Packet, Workload, filling, key, packets

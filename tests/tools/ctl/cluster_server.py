@@ -3,8 +3,6 @@
 INFO reports whether there is a cluster. All other commands return OK.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Real servers to copy keys from and to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

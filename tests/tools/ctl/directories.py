@@ -3,8 +3,6 @@
 The first segment is durable, the second one is not.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from storage.batch_format import encode_batch

@@ -1,7 +1,5 @@
 """`meridian-ctl backup`, `verify` and `restore`, with real single servers."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

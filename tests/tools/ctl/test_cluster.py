@@ -1,7 +1,5 @@
 """MERIDIAN's documents as values."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

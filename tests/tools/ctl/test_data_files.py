@@ -1,7 +1,5 @@
 """Opening what the command line names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Formatting of keys and records."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The options that every command has."""
 
-from __future__ import annotations
-
 import argparse
 
 import pytest

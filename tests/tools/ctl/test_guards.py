@@ -1,7 +1,5 @@
 """The checks and fsyncs of the data tools that matter only if something else goes wrong."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -63,7 +61,7 @@ def intercept(monkeypatch: Patch, change: Callable[[Request, Any], Any]) -> None
     pipeline = Connection.pipeline
 
     def changing(self: Connection, requests: Sequence[Request]) -> Iterator[Any]:
-        return map(change, requests, pipeline(self, requests))
+        return map(change, requests, pipeline(self, requests), strict=True)
 
     monkeypatch.setattr(Connection, "pipeline", changing)
 

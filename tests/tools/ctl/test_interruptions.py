@@ -1,7 +1,5 @@
 """The data tools clean up and say what is left, however they are interrupted."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

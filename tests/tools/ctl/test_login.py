@@ -1,7 +1,5 @@
 """Logging in with the password of the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.tools.answering_server import answering_server

@@ -1,7 +1,5 @@
 """The command line of meridian-ctl."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """MIGRATE under writes, with real servers."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Iterator

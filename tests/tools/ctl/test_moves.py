@@ -1,7 +1,5 @@
 """What operators see of partitions and their moves."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Output as text and as JSON."""
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Reading RDB files that redis-server 7.0 cannot write. test_transfer.py has those that it can."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

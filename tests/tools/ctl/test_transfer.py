@@ -1,7 +1,5 @@
 """`meridian-ctl import` and `export`, with real servers."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """The tools that copy data report what a server or file cannot give them."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Clients and sample data for the tests that copy keys between servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ The rules wait for minutes. So a test scrapes real servers twice, extends these 
 minutes (gauges keep their value, counters their rate), and promtool evaluates the unchanged rules.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

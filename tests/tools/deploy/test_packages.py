@@ -1,7 +1,5 @@
 """The wheel and the deployment files, without Docker, Kubernetes or a running systemd."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

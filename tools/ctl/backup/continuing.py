@@ -1,7 +1,5 @@
 """A backup as the beginning of a point-in-time recovery (storage/roll_forward.py)."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Generator, Iterator
 

@@ -5,8 +5,6 @@ that slot says which slots its answer covers. So moves and splits cannot cause g
 interrupts a part, that part begins again at a new point in time.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ verifying check the records in the same way (`Contents`): what was written can b
 for the damaged keys that the manifest lists.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import struct

@@ -4,8 +4,6 @@ Memory holds one block and one batch of requests, whatever the size of a value. 
 LINEARIZABLE, so each reply says that a majority has fsynced the write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterator
 from typing import Final
 

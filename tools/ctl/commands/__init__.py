@@ -1,7 +1,5 @@
 """The commands of `meridian-ctl`. Each module registers its own in `add(commands)`."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING

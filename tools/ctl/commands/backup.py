@@ -1,7 +1,5 @@
 """`meridian-ctl backup` and `restore`; see docs/backup.md."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The commands of `meridian-ctl` that change a cluster: its members, plans and settings."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Generator, Iterator, Sequence

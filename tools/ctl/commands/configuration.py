@@ -1,7 +1,5 @@
 """`meridian-ctl config get|set|rewrite`: parameters of a running server."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`meridian-ctl datacenter`: copies in other datacenters, switchover and failover."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`meridian-ctl demo`: runs a cluster on this machine, to try Meridian out."""
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import shlex
@@ -81,7 +79,7 @@ class _Node:
                     # Another server on this port must not be drawn into the cluster.
                     if connection.info("server").get("process_id") == str(self.process.pid):
                         return
-            except (ConnectionLost, ErrorReply):
+            except ConnectionLost, ErrorReply:
                 pass
             time.sleep(_POLL_S)
         last_line = self.log.read_text(errors="replace").strip().rpartition("\n")[2]

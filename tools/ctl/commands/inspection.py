@@ -1,7 +1,5 @@
 """The commands of `meridian-ctl` that show nodes and partitions."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Iterator, Mapping

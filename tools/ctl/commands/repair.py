@@ -1,7 +1,5 @@
 """`meridian-ctl repair`: compares the copies of partitions, and waits until they are equal."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import TYPE_CHECKING

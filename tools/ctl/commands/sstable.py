@@ -1,7 +1,5 @@
 """`meridian-ctl sstable`: shows table files, and repairs damaged ones."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import os

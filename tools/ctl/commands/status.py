@@ -1,7 +1,5 @@
 """`meridian-ctl status` and `health`: the state of a server and its cluster."""
 
-from __future__ import annotations
-
 import argparse
 import textwrap
 import time

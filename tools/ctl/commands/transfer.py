@@ -1,7 +1,5 @@
 """`meridian-ctl import` and `export`: copy data from and to Redis."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

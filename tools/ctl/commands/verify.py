@@ -6,8 +6,6 @@ journal. Nothing is changed. The directory is locked during the check, so that n
 it. If a server is already using it, the command fails, because the files may change.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterator

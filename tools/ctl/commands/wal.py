@@ -1,7 +1,5 @@
 """`meridian-ctl wal`: shows the write-ahead log, and recovers a point in time from it."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil
@@ -87,7 +85,7 @@ def _point(text: str) -> Callable[[LoggedBatch], bool]:
         return lambda batch: batch.end_offset >= int(text)
     try:
         since = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
-    except (ValueError, TypeError):  # a time without a zone cannot be subtracted
+    except ValueError, TypeError:  # a time without a zone cannot be subtracted
         raise argparse.ArgumentTypeError(
             f"{text!r} is neither an offset nor a time with a zone, such as 2026-01-31T12:00:00Z"
         ) from None

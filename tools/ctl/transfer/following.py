@@ -4,8 +4,6 @@ Each command is sent once, in order, and its reply is checked. Commands such as 
 to repeat, so any error ends the import, even one that an election has caused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final

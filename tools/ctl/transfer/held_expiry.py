@@ -6,8 +6,6 @@ only the source decides that a key has expired, and sends DEL. Until following e
 is *held*: it is stored `_SHIFT_MS` later. `release` then gives every key its real expiry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

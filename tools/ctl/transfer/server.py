@@ -1,7 +1,5 @@
 """The Meridian server or cluster that data is copied to or from, through one connection."""
 
-from __future__ import annotations
-
 import enum
 import signal
 import time

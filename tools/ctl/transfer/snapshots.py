@@ -1,7 +1,5 @@
 """Imports and exports RDB files, with RESTORE and DUMP."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import BinaryIO, Final

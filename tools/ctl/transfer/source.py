@@ -1,7 +1,5 @@
 """The Redis server that an import reads from."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

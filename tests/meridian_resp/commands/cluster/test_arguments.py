@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from cluster.redis_ids import to_redis_id

@@ -1,7 +1,5 @@
 """MERIDIAN: documents as replies."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

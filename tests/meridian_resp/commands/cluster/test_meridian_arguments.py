@@ -1,7 +1,5 @@
 """Arguments of MERIDIAN."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

@@ -1,7 +1,5 @@
 """MERIDIAN's changes: which request each becomes, and what its answer looks like."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from attrs import evolve

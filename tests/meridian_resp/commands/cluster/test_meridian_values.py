@@ -1,7 +1,5 @@
 """Values of the cluster as JSON."""
 
-from __future__ import annotations
-
 import json
 import math
 

@@ -1,7 +1,5 @@
 """Which node owns a slot for Redis tools and clients, with replicas and moves."""
 
-from __future__ import annotations
-
 import hiredis
 
 from cluster import requests

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from cluster.membership.messages import MemberStatus
 from meridian_resp.commands.cluster.picture import ClusterPicture, picture
 from tests.harness.fake_cluster import FakeCluster, map_of, member, node_id

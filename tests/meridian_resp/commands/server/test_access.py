@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import hashlib
 
 from meridian_resp.session.registry import CATEGORY_ORDER

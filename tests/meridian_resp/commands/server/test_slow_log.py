@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.fake_server import ServerRunner

@@ -1,7 +1,5 @@
 """Fields that expire: replies, visibility, events, active removal and records."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Hashes with expiring fields against a plain model, while time passes and the server restarts."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

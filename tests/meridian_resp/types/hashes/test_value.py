@@ -1,7 +1,5 @@
 """Tests of the value of a hash against a plain dictionary."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

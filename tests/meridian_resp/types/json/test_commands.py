@@ -1,7 +1,5 @@
 """JSON commands: replies, errors, and their use with the commands for all types."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random commands against a plain model, with restarts and copies through DUMP in between."""
 
-from __future__ import annotations
-
 import copy
 import json
 from typing import Any

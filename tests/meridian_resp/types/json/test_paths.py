@@ -1,7 +1,5 @@
 """What paths select, and the limits of paths, documents and replies."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from typing import Any

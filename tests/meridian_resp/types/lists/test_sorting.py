@@ -1,7 +1,5 @@
 """SORT of many elements. Its replies are compared with Redis in compat_tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

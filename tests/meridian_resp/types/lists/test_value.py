@@ -1,7 +1,5 @@
 """Tests of the value of a list against a plain Python list."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

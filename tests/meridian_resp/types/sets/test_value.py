@@ -1,7 +1,5 @@
 """Tests of the value of a set against a plain Python set."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Geo searches with many results. compat_tests compares their replies with those of Redis."""
 
-from __future__ import annotations
-
 import cProfile
 import random
 

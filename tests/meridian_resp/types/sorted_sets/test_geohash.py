@@ -1,7 +1,5 @@
 """Positions, their scores, and the cells that a search looks into."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Large combinations run in slices, and their results are still those of one moment."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the value of a sorted set against a plain dictionary."""
 
-from __future__ import annotations
-
 import math
 import random
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The cost of stream commands. compat_tests checks their replies."""
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import time

@@ -1,7 +1,5 @@
 """A group or consumer with many records is removed at once, and deleted in slices."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Trimming with regard to consumer groups: limits, events and commands of a primary."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The records of streams. compat_tests and the crash model check what commands do to them."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

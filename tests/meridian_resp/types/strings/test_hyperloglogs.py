@@ -1,7 +1,5 @@
 """Changes of single registers, compared with an array of all registers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

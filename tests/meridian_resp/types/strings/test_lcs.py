@@ -1,7 +1,5 @@
 """Tests of LCS. Examples were taken from redis-server 7.0."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """Long strings in pages: what a change writes, what a read loads, and damage."""
 
-from __future__ import annotations
-
 import errno
 import tracemalloc
 from typing import Any

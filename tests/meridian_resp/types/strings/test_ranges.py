@@ -1,7 +1,5 @@
 """Tests of parts of strings. Expected replies were taken from redis-server 7.0."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What a server finds after `meridian-ctl sstable repair --accept-loss`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

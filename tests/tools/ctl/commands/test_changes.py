@@ -1,7 +1,5 @@
 """The commands that change a cluster."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """`meridian-ctl config`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """With `--wait`, `meridian-ctl datacenter` reports success only if the change is complete."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

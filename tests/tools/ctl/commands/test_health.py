@@ -1,7 +1,5 @@
 """`meridian-ctl health`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

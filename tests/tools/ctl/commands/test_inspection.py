@@ -1,7 +1,5 @@
 """The commands that show nodes and partitions."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

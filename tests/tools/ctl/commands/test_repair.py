@@ -1,7 +1,5 @@
 """`meridian-ctl repair` succeeds only when it has seen equal copies."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`meridian-ctl sstable dump`."""
 
-from __future__ import annotations
-
 import errno
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """`meridian-ctl verify`."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

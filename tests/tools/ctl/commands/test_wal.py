@@ -1,7 +1,5 @@
 """`meridian-ctl wal`."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import json
