@@ -160,6 +160,7 @@ class Forger:
             "last_index": self._index,
             "report": lambda: NodeReport(self._number(1)),
             "leader": self._node,
+            "busy": lambda: tuple(self._node() for _ in range(rng.randrange(4))),
             "unshared": lambda: rng.choice(((), ("library", "index"), ("forged",))),
             "messages": lambda: [(rng.random() < 0.5, rng.randbytes(16), b"forged")],
         }

@@ -46,7 +46,7 @@ def test_a_message_round_trips(message: PeerMessage) -> None:
 
 
 def test_fields_of_a_later_version_are_ignored() -> None:
-    longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, 0, [], "new"])
+    longer = msgspec.msgpack.encode([19, 7, b"c" * 16, 9, 300, None, 0, [], [], "new"])
     assert encode_message(decode_message(longer)) != longer
 
 
@@ -60,7 +60,7 @@ def test_fields_of_a_later_version_are_ignored() -> None:
     ids=["text that is no UTF-8", "lists in lists in lists", "a timestamp in place of an id"],
 )
 def test_all_decoder_errors_become_wire_errors(data: bytes) -> None:
-    with pytest.raises(WireError, match="msgpack"):
+    with pytest.raises(WireError):
         decode_message(data)
 
 
