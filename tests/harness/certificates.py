@@ -31,7 +31,7 @@ class Credentials:
 class Authority:
     """Signs certificates in a directory."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, has_key_usage: bool = True) -> None:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True)
         self.certificate = directory / "authority.pem"
@@ -39,7 +39,7 @@ class Authority:
         _openssl(
             "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
             "-nodes", "-days", "2", "-subj", "/CN=Test authority",
-            "-addext", "keyUsage=keyCertSign",
+            *(("-addext", "keyUsage=keyCertSign") if has_key_usage else ()),
             "-keyout", self._key, "-out", self.certificate,
         )  # fmt: skip
 

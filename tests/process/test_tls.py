@@ -107,6 +107,13 @@ def test_meridian_ctl(port: int, ours: Credentials, capsys: pytest.CaptureFixtur
     assert "cannot use missing.pem" in capsys.readouterr().err
 
 
+def test_meridian_ctl_accepts_an_authority_without_key_usage(tmp_path: Path) -> None:
+    """`openssl req -x509` makes such authorities, and the server and redis-cli accept them."""
+    files, number = Authority(tmp_path, has_key_usage=False).sign("server"), free_port()
+    with running(tmp_path / "data", "--tls-port", str(number), *options_of(files)):
+        assert ctl(["--server", f"127.0.0.1:{number}", *tool_options(files), "health"]) == 0
+
+
 def test_backup_and_restore(port: int, ours: Credentials, tmp_path: Path) -> None:
     server = ["--server", f"127.0.0.1:{port}", *tool_options(ours)]
     value = bytes(range(251)) * 4000

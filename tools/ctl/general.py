@@ -91,6 +91,9 @@ def _tls(options: argparse.Namespace) -> ssl.SSLContext | None:
         raise Failure("--key needs --cert", code=2)
     try:
         context = ssl.create_default_context(cafile=files.get("cacert"))
+        # The strict checks refuse an authority made by a plain `openssl req -x509`, which the
+        # server and redis-cli accept. The chain and the host name are still verified.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if "cert" in files:
             context.load_cert_chain(files["cert"], files.get("key"))
     except OSError as error:
