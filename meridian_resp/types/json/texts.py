@@ -62,15 +62,13 @@ def normalize(given: bytes, prefix: str = "") -> bytes:
         CommandError: it is malformed, too deep, or has a number that cannot be stored. The
             error for a malformed text begins with `prefix`.
     """
+    check_depth(given)  # first, because only the size of the stack limits the decoder
     try:
         text = encode(decode(given if given.isascii() else given.decode()))
     except msgspec.DecodeError as failure:
         raise CommandError(prefix + _describe(str(failure), given)) from None
     except UnicodeDecodeError:
         raise CommandError(NOT_UTF8) from None
-    except RecursionError:
-        raise CommandError(TOO_DEEP) from None
-    check_depth(text)
     has_many_digits = b"0" * 19 in text.translate(_DIGITS_TO_ZERO)
     if has_many_digits and _LONG_INTEGER.search(_without_strings(text)):
         return _STRING_OR_LONG_INTEGER.sub(_fit_integer, text)
@@ -78,7 +76,7 @@ def normalize(given: bytes, prefix: str = "") -> bytes:
 
 
 def check_depth(text: bytes) -> None:
-    """Raises CommandError if a valid JSON text has too many levels."""
+    """Raises CommandError if a JSON text has too many levels. A malformed one may also fail."""
     if text.count(b"[") + text.count(b"{") > DEPTH_MAX:
         steps = _without_strings(text).translate(_BRACKETS_TO_STEPS, _ALL_BUT_BRACKETS)
         if max(accumulate(array("b", steps)), default=0) > DEPTH_MAX:

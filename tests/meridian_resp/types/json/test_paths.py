@@ -100,6 +100,7 @@ def test_the_depth_is_limited() -> None:
     assert client.call("JSON.SET", "d", "$.s", json.dumps(["\\", '"' + "[" * 200])) == "OK"
     for command in (
         ["SET", "k", "$", nested(128)],
+        ["SET", "k", "$", "[" * 5000],  # the decoder would reach its end, and fail otherwise
         ["SET", "k", "$", "[" * 500_000],
         ["SET", "k", "$[0]", nested(127)],
         ["MERGE", "d", "$.o", '{"a":' * 127 + "1" + "}" * 127],
