@@ -98,6 +98,24 @@ def test_a_signal_does_not_end_the_cleanup_after_another_failure(
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.parametrize("command", NOTHING_WRITTEN)
+def test_a_full_target_disk_is_named(
+    command: str, single: redis.Redis, tmp_path: Path, monkeypatch: Patch, capsys: Capture
+) -> None:
+    def fail(descriptor: int) -> None:
+        if os.path.isfile(f"/proc/self/fd/{descriptor}"):
+            raise OSError(28, "No space")
+
+    single.set("key", 1)
+    monkeypatch.setattr(os, "fsync", fail)
+    assert ctl(single, command, tmp_path / "new") == 1
+    assert capsys.readouterr().err == (
+        f"meridian-ctl: cannot write {tmp_path / 'new'}: No space."
+        f" Make room, or choose another disk. {NOTHING_WRITTEN[command]}\n"
+    )
+    assert os.listdir(tmp_path) == []
+
+
 def test_a_repeated_signal_leaves_no_unfinished_recovery(
     tmp_path: Path, unhandled: list[int], monkeypatch: Patch, capsys: Capture
 ) -> None:

@@ -24,7 +24,14 @@ from tools.ctl.commands import add_command
 from tools.ctl.general import connect
 from tools.ctl.output import Failure, Line, Value, plural, quoted, size
 from tools.ctl.progress import Pace
-from tools.ctl.transfer.server import TIMEOUT_S, ClientName, Server, cleanup_on_failure, explained
+from tools.ctl.transfer.server import (
+    TIMEOUT_S,
+    ClientName,
+    Server,
+    cleanup_on_failure,
+    explained,
+    writing_to,
+)
 
 if TYPE_CHECKING:
     from tools.ctl.commands import Commands
@@ -92,7 +99,7 @@ def run_backup(options: argparse.Namespace) -> Iterator[Line]:
     if not options.rate_max >= 0:
         raise Failure("--rate-max must not be negative", 2)
     directory, open_connection = options.directory, partial(connect, options, timeout_s=TIMEOUT_S)
-    with explained("No backup was written"), _new_directory(directory):
+    with explained("No backup was written"), writing_to(directory), _new_directory(directory):
         unserved = _find_unserved(options) if options.skip_unserved else SlotSet()
         bytes_per_s = options.rate_max * (1 << 20)
         fetching = Fetching(open_connection, directory, Pace(), bytes_per_s, unserved.ranges)

@@ -25,6 +25,7 @@ from tools.ctl.transfer.server import (
     Ticker,
     cleanup_on_failure,
     explained,
+    writing_to,
 )
 from tools.ctl.transfer.snapshots import Import, export
 from tools.ctl.transfer.source import (
@@ -191,7 +192,7 @@ def run_export(options: argparse.Namespace) -> Iterator[Line]:
     path = os.path.realpath(options.file)
     _require_free(options, path)
     directory, name = os.path.split(path)
-    with explained("No file was written"), ExitStack() as cleanup:
+    with explained("No file was written"), writing_to(options.file), ExitStack() as cleanup:
         with _server(options) as server:
             descriptor, temporary = tempfile.mkstemp(".partial", f"{name}.", directory)
             cleanup.enter_context(cleanup_on_failure(partial(os.unlink, temporary)))

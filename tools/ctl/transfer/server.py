@@ -1,6 +1,7 @@
 """The Meridian server or cluster that data is copied to or from, through one connection."""
 
 import enum
+import errno
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +22,7 @@ from tools.connection import (
     Request,
     as_list,
     parse_info,
+    reason,
 )
 from tools.ctl.output import Failure, OutputError, print_remark, readable
 from tools.ctl.progress import Pace
@@ -272,6 +274,17 @@ def explained(consequence: str) -> Iterator[None]:
     finally:
         for number, handler in previous.items():
             signal.signal(number, handler)
+
+
+@contextmanager
+def writing_to(path: str) -> Iterator[None]:
+    """Names `path` in the message of an OSError, which could otherwise mean the server's disk."""
+    try:
+        yield
+    except OSError as error:
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        advice = ". Make room, or choose another disk" if is_full else ""
+        raise Failure(f"cannot write {path}: {reason(error)}{advice}") from error
 
 
 @contextmanager
