@@ -349,7 +349,9 @@ def worker_command(shares: int | None = None) -> list[str]:
     `shares` is `Shares.descriptor`. Without it, the worker has no limits.
     """
     roots = dict.fromkeys(map(_import_root, _WORKER_PACKAGES))
-    command = [sys.executable, "-I", "-S", "-c", _START_WORKER, os.pathsep.join(roots)]
+    # -I ignores PYTHONUTF8, but both processes must encode the paths of jobs in the same way.
+    options = ["-I", "-S", "-X", f"utf8={sys.flags.utf8_mode}"]
+    command = [sys.executable, *options, "-c", _START_WORKER, os.pathsep.join(roots)]
     return command if shares is None else [*command, str(shares)]
 
 

@@ -102,6 +102,21 @@ def test_only_modules_of_this_process_are_imported(tmp_path):
     assert not (tmp_path / "imported").exists()
 
 
+@pytest.mark.parametrize("mode", ["0", "1"])
+def test_it_encodes_paths_like_its_parent(mode):
+    """Otherwise it would not find a data directory whose name is not ASCII."""
+    show = "import sys; print(sys.getfilesystemencoding(), sys.flags.utf8_mode, flush=True)"
+    code = f"""{show}
+import subprocess
+from storage.compaction.pool import worker_command
+subprocess.run([*worker_command()[:-2], {show!r}])"""
+    environment = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": mode}
+    parent, worker = subprocess.run(
+        [sys.executable, "-c", code], env=environment, capture_output=True, check=True
+    ).stdout.splitlines()
+    assert worker == parent
+
+
 def test_it_loads_little():
     """A worker loads neither the event loop nor the engine, so that it starts quickly."""
     code = "import sys, storage.compaction.worker; print(' '.join(sys.modules))"
