@@ -567,8 +567,6 @@ class KeyspaceState:
         """Initializes what is recorded about changes."""
         #: Number of records written since the start, for SAVE and INFO.
         self.changes = 0
-        #: Elements written since the reactor last ran the garbage collector.
-        self.new_elements = 0
         #: False once a collection has got a new generation in this tick. Many could be due.
         self.may_renew = True
         #: Size of long records in this tick. APPEND can create megabytes from a few bytes of
@@ -664,12 +662,10 @@ class KeyspaceState:
         else:
             if live.expire_at_ms:
                 self.expiry_index.add(live.expire_at_ms, database.keyspace_id, key)
-            before = len(batch)
             # In a transaction, the rewrite would count towards its limit.
             if live.generation and self.may_renew and not self.is_counting:
                 self.may_renew = not renew_if_due(batch, storage_key, live, self.version)
             write_entry(batch, storage_key, live, self.version, self.list_threshold_bytes)
-            self.new_elements += len(batch) - before - 1
             if live.generation:
                 self.on_disk.check_size(database, key, live)
 

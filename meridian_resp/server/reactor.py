@@ -55,10 +55,10 @@ logger = logging.getLogger(__name__)
 
 #: Maximum time of consecutive ticks before other Trio tasks may run.
 _YIELD_AFTER_S: Final = 0.002
-#: Garbage collection is forced after this many new elements. The collector counts containers,
-#: not their items, so it might otherwise first visit a new list when the list has a million
-#: elements, which takes 40 ms.
-_NEW_ELEMENTS_MAX: Final = 10_000
+#: Garbage collection is forced after this many written records and read keys. The collector counts
+#: containers, not their items, so it might otherwise first visit a list, the cache or a memtable
+#: when it has a million items. That takes 40 ms for a list, and longer for the cache.
+_ACCESSES_MAX: Final = 10_000
 #: Back-pressure above this value pauses all clients, not only heavy writers.
 _PAUSE_ALL_S: Final = 0.02
 #: An upper bound on the sockets that are not clients; see `TransportOptions.links_max`.
@@ -118,6 +118,8 @@ class Reactor:
         self.received: deque[tuple[Session, bytes]] = deque()
         #: Maximum number of ready sockets in the next tick.
         self._events_max = EVENTS_MAX
+        #: The number of accesses at the last forced garbage collection.
+        self._collected_accesses = 0
         self._is_draining = False
         self._lingering = Lingering(io)
         #: Set with `appendfsync always`: all replies wait for an fsync.
@@ -409,8 +411,10 @@ class Reactor:
         self._keyspace.trim()
         if self._keyspace.state.garbage:
             output.request_tick()
-        if self._keyspace.state.new_elements > _NEW_ELEMENTS_MAX:
-            self._keyspace.state.new_elements = 0
+        counters = self._keyspace.counters
+        accesses = self._keyspace.state.changes + counters.hits + counters.misses
+        if abs(accesses - self._collected_accesses) > _ACCESSES_MAX:  # RESETSTAT lowers the sum
+            self._collected_accesses = accesses
             gc.collect(1)
 
     def _commit(self) -> int | None:

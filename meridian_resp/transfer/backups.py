@@ -302,5 +302,4 @@ def _write(
     prefix = element_prefix(database.storage_key(key), generation)
     records = element_records(prefix, elements, _new_version(context))
     database.batch.entries += records
-    state.new_elements += len(records)
     state.long_bytes += sum([len(suffix) + len(record) for suffix, record in records])

@@ -1,6 +1,7 @@
 """The reactor's rules: turns, ticks, order, the log, and the end of connections."""
 
 import errno
+import gc
 
 import pytest
 
@@ -49,6 +50,30 @@ def test_a_turn_is_limited_to_its_number_of_commands() -> None:
     assert session.command_count == 1200
     assert server.io.interest(client) & READABLE
     assert client.take() == replies
+
+
+@pytest.mark.parametrize("command", ["MSET", "MGET"])
+def test_the_cache_leaves_the_young_generations_while_it_is_small(command: str) -> None:
+    """The collector visits each entry of a young dictionary, but strings do not make it run."""
+    server = SimulatedServer().open()
+    client, database = server.connect(), server.node.keyspace.databases[0]
+    parts = [range(start, start + 500) for start in range(0, 12_000, 500)]
+    writes = [request("MSET", *[word for key in part for word in (key, 1)]) for part in parts]
+    reads = [request("MGET", *part) for part in parts]
+    if command == "MGET":
+        server.ask(client, *writes)
+    gc.collect(1)
+    gc.disable()
+    try:
+        # As after evictions, which replace the dictionaries.
+        database.cold, database.hot = database.hot, [{} for _ in database.hot]
+        for one in reads if command == "MGET" else writes:
+            server.ask(client, one)
+        young = {id(one) for generation in (0, 1) for one in gc.get_objects(generation)}
+    finally:
+        gc.enable()
+    assert sum(map(len, database.hot)) == 12_000
+    assert sum([len(shard) for shard in database.hot if id(shard) in young]) == 0
 
 
 def test_a_turn_reads_at_most_its_number_of_bytes() -> None:
