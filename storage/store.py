@@ -121,6 +121,7 @@ class Store:
         is_tight: disk space is tight (disk_space.py), so flushes are not delayed.
         seals: sealed memtables that wait for their flush, oldest first.
         group_logs: the logs of the groups that are replicated here.
+        puts: number of records stored in memtables since the start.
     """
 
     def __init__(
@@ -137,6 +138,7 @@ class Store:
         self.is_tight = False
         self.seals: list[Seal] = []
         self.group_logs = GroupLogs()
+        self.puts = 0
         self.sync_wakeup = Wakeup()
         self.flush_wakeup = Wakeup()
         self.keeper_wakeup = Wakeup()
@@ -339,6 +341,7 @@ class Store:
         for key, record in entries:
             shards[key[0]][key] = record
         memtable = self._memtable
+        self.puts += len(entries)
         memtable.puts += len(entries)
         if memtable.puts > memtable.grouping_at:
             memtable.group_elements(entries)

@@ -412,7 +412,7 @@ class Reactor:
         if self._keyspace.state.garbage:
             output.request_tick()
         counters = self._keyspace.counters
-        accesses = self._keyspace.state.changes + counters.hits + counters.misses
+        accesses = self._engine.store.puts + counters.hits + counters.misses
         if abs(accesses - self._collected_accesses) > _ACCESSES_MAX:  # RESETSTAT lowers the sum
             self._collected_accesses = accesses
             gc.collect(1)

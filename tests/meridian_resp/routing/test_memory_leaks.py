@@ -11,7 +11,7 @@ from trio.abc import Clock
 
 from meridian_resp.session.session import Session
 from tests.harness import collection_model
-from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.harness.joined_servers import KEYS, JoinedServers, joined
 
 KEY, OTHER = f"{{{KEYS[1]}}}a", f"{{{KEYS[1]}}}b"
 ELEMENTS = " ".join(map(str, range(1000, 1200)))
@@ -123,3 +123,26 @@ async def test_a_long_command_that_starts_again(
             servers[1].tick()
         servers[1].cluster.set_map(None)
         assert (await client.replies(1))[0].startswith("CLUSTERDOWN")
+
+
+async def test_the_memtable_of_a_follower_leaves_the_young_generations(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the collector would first visit it when it is large, and pause the node."""
+    monkeypatch.setattr("tests.harness.simulated_server.SEGMENT_BYTES", 8 << 20)
+    async with joined() as servers:
+        servers.kill(3)
+        for start in range(0, 12_000, 1000):
+            pairs = [f"{KEY}{number} 1" for number in range(start, start + 1000)]
+            assert await servers.ask(1, f"MSET {' '.join(pairs)}") == "OK"
+        gc.disable()
+        try:
+            # Only the follower writes from here on, so no other server has a reason to collect.
+            await servers.start(3)
+            await trio.sleep(5)
+            young = {id(one) for generation in (0, 1) for one in gc.get_objects(generation)}
+        finally:
+            gc.enable()
+        largest = max(servers[3].node.engine.store.memtables()[0].layers(), key=len)
+        assert len(largest) >= 12_000
+        assert id(largest) not in young
