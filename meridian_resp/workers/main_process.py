@@ -54,6 +54,7 @@ from meridian_resp.workers.channel import (
     pack_settings,
     unpack_settings,
 )
+from meridian_resp.workers.shared_commands import KILLS
 from storage.os_files import require_directory
 
 logger = logging.getLogger("meridian")
@@ -81,6 +82,8 @@ _SILENT_S: Final = 2.0
 _POLL_S: Final = 0.02
 #: Unanswered commands of one worker.
 _CALLS_MAX: Final = 1000
+#: The limit for a kill. A worker answers it during a script, while other commands pile up.
+_KILL_CALLS_MAX: Final = 2 * _CALLS_MAX
 _BUSY: Final = b"-TRYAGAIN An earlier change is still running; nothing was done\r\n"
 #: Imports this build, wherever it is, and nothing from the current directory.
 _PROGRAM: Final = (
@@ -140,7 +143,7 @@ class _Worker:
         # A worker that is still starting has no clients, but must get changes.
         if self._is_closed or (self.state is None and not run.is_change):
             call.done.set()
-        elif len(self.calls) < _CALLS_MAX:
+        elif len(self.calls) < (_KILL_CALLS_MAX if run.name in KILLS else _CALLS_MAX):
             self.calls[run.call] = call
             self.channel.send(run)
         elif run.is_change:

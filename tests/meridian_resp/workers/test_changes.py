@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from meridian_resp.config.loading import load
 from meridian_resp.protocol.replies import OK
 from meridian_resp.workers import main_process
-from meridian_resp.workers.channel import Result, Results, Run, Start, pack_settings
+from meridian_resp.workers.channel import Result, Results, Run, Start, State, pack_settings
 from meridian_resp.workers.main_process import MainProcess, _Call, _Worker
+from meridian_resp.workers.shared_commands import KILLS
 
 
 class SlowWorker:
@@ -71,3 +72,21 @@ async def test_the_settings_of_a_worker_that_has_refused_a_change_are_not_used(
     worker.close()
     channel.call_args.args[0].close()
     assert later.done.is_set() and later.result is None
+
+
+@pytest.mark.parametrize("name", KILLS)
+async def test_a_kill_reaches_a_busy_worker_with_many_unanswered_commands(
+    monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """Some clients send INFO on each connection. Kills are limited too: the worker may hang."""
+    monkeypatch.setattr(subprocess, "Popen", Mock())
+    channel = Mock()
+    monkeypatch.setattr(main_process, "Channel", channel)
+    worker = _Worker(Start("", 1, 1, 1, b"", [], b""))
+    worker.state = State.READY
+    for number in range(10_000):
+        worker.ask(Run(number, "info" if number < 5000 else name, [], 1, 5, is_change=False))
+    worker.close()
+    channel.call_args.args[0].close()
+    sent = [call.args[0].name for call in channel.return_value.send.call_args_list[1:]]
+    assert 0 < sent.count(name) < 5000
