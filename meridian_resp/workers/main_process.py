@@ -382,12 +382,12 @@ class MainProcess:
     def _pass_on(self, client: socket.socket, *, is_tls: bool) -> bool:
         if not self._is_ready and trio.current_time() < self._hold_until_s:
             return False
-        workers = self._in_state(State.READY) or self._in_state(State.LISTENING)
+        ready, listening = self._in_state(State.READY), self._in_state(State.LISTENING)
         left = self._in_state(State.REMOVED) + self._in_state(State.RETIRED)
         if len(left) == len(self._numbers):  # errors are better than waiting forever
-            workers = left
-        recent_s = trio.current_time() - _SILENT_S
-        workers = [worker for worker in workers if worker.reported_s > recent_s] or workers
+            ready = left
+        # A restarted worker may not become ready while another one is silent.
+        workers = _without_silent(ready) or _without_silent(listening) or ready or listening
         for _ in workers:
             self._turn += 1
             if workers[self._turn % len(workers)].take(client, is_tls=is_tls):
@@ -439,6 +439,11 @@ class MainProcess:
         answered = [call.result for call in calls.values() if call.result]
         is_estimate = any(result.is_estimate for result in answered)
         return Results(0, replies, sorted(down), late, is_miscounted(answered), is_estimate)
+
+
+def _without_silent(workers: list[_Worker]) -> list[_Worker]:
+    recent_s = trio.current_time() - _SILENT_S
+    return [worker for worker in workers if worker.reported_s > recent_s]
 
 
 async def _poll(condition: Callable[[], bool]) -> None:

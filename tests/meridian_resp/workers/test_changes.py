@@ -90,3 +90,19 @@ async def test_a_kill_reaches_a_busy_worker_with_many_unanswered_commands(
     channel.call_args.args[0].close()
     sent = [call.args[0].name for call in channel.return_value.send.call_args_list[1:]]
     assert 0 < sent.count(name) < 5000
+
+
+async def test_a_restarted_worker_gets_the_clients_while_all_ready_ones_are_silent(
+    autojump_clock: object,
+) -> None:
+    """It does not become ready while the partitions of the silent worker are not served."""
+    main = MainProcess(load(["--workers", "2"]), [], "")
+    await trio.sleep(60)
+    silent = Mock(state=State.READY, reported_s=trio.current_time() - 10)
+    restarted = Mock(state=State.LISTENING, reported_s=trio.current_time())
+    main._running = {1: silent, 2: restarted}
+    assert main._pass_on(Mock(), is_tls=False)
+    assert (silent.take.call_count, restarted.take.call_count) == (0, 1)
+    silent.reported_s = trio.current_time()
+    assert main._pass_on(Mock(), is_tls=False) and main._pass_on(Mock(), is_tls=False)
+    assert (silent.take.call_count, restarted.take.call_count) == (2, 1)
