@@ -77,7 +77,7 @@ from storage.wal.archive import ARCHIVED_NAME
 
 logger = logging.getLogger("meridian")
 
-#: Collect only the young generations: the reactor makes containers old while they are small,
+#: Collect only the young generations: the reactor promotes growing containers early,
 #: and a full collection of a large heap would block all clients. The first threshold is low to
 #: keep each pause short, since one object can be a table block with forty keys. With a threshold
 #: of 5000, the collector paused the server for 7 to 11 ms during KEYS (2026-11-25).

@@ -121,7 +121,7 @@ class Store:
         is_tight: disk space is tight (disk_space.py), so flushes are not delayed.
         seals: sealed memtables that wait for their flush, oldest first.
         group_logs: the logs of the groups that are replicated here.
-        puts: number of records stored in memtables since the start.
+        puts: number of records passed to `apply` since the start.
     """
 
     def __init__(

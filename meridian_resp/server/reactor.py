@@ -119,7 +119,7 @@ class Reactor:
         #: Maximum number of ready sockets in the next tick.
         self._events_max = EVENTS_MAX
         #: The number of accesses at the last forced garbage collection.
-        self._collected_accesses = 0
+        self._accesses_at_collection = 0
         self._is_draining = False
         self._lingering = Lingering(io)
         #: Set with `appendfsync always`: all replies wait for an fsync.
@@ -413,8 +413,9 @@ class Reactor:
             output.request_tick()
         counters = self._keyspace.counters
         accesses = self._engine.store.puts + counters.hits + counters.misses
-        if abs(accesses - self._collected_accesses) > _ACCESSES_MAX:  # RESETSTAT lowers the sum
-            self._collected_accesses = accesses
+        # CONFIG RESETSTAT lowers the sum.
+        if abs(accesses - self._accesses_at_collection) > _ACCESSES_MAX:
+            self._accesses_at_collection = accesses
             gc.collect(1)
 
     def _commit(self) -> int | None:

@@ -82,7 +82,7 @@ _SILENT_S: Final = 2.0
 _POLL_S: Final = 0.02
 #: Unanswered commands of one worker.
 _CALLS_MAX: Final = 1000
-#: The limit for a kill. A worker answers it during a script, while other commands pile up.
+#: The same limit for SCRIPT KILL and FUNCTION KILL, which a worker answers during a script.
 _KILL_CALLS_MAX: Final = 2 * _CALLS_MAX
 _BUSY: Final = b"-TRYAGAIN An earlier change is still running; nothing was done\r\n"
 #: Imports this build, wherever it is, and nothing from the current directory.
@@ -382,12 +382,12 @@ class MainProcess:
     def _pass_on(self, client: socket.socket, *, is_tls: bool) -> bool:
         if not self._is_ready and trio.current_time() < self._hold_until_s:
             return False
-        ready, listening = self._in_state(State.READY), self._in_state(State.LISTENING)
+        first, second = self._in_state(State.READY), self._in_state(State.LISTENING)
         left = self._in_state(State.REMOVED) + self._in_state(State.RETIRED)
         if len(left) == len(self._numbers):  # errors are better than waiting forever
-            ready = left
-        # A restarted worker may not become ready while another one is silent.
-        workers = _without_silent(ready) or _without_silent(listening) or ready or listening
+            first = left
+        # A restarted worker might not become ready while another one is silent.
+        workers = _without_silent(first) or _without_silent(second) or first or second
         for _ in workers:
             self._turn += 1
             if workers[self._turn % len(workers)].take(client, is_tls=is_tls):
