@@ -80,7 +80,7 @@ class Announcements:
         for request_id, pending in list(self._pending.items()):
             if now < pending.ask_at:
                 continue
-            pending.note_busy(self._state.data.busy_peers(), now)
+            pending.note_busy(self._state.busy_members(), now)
             lagging = self._lagging(pending)
             if lagging and now < pending.began_at + TIMEOUT_S:
                 # Members that have confirmed may be the only ones that see a busy node.

@@ -157,9 +157,7 @@ class ControlPlane:
         state = self.state
         state.now = now
         if now >= self.heartbeats.send_at and not state.is_ended:
-            epoch = 0 if state.map is None else state.map.epoch
-            beat = (gossip.Heartbeat(),)
-            payload = encode(gossip.Packet(state.bootstrap.cluster, state.own_id, epoch, beat))
+            payload = self._packet(gossip.Heartbeat())
             for endpoint in self.heartbeats.start_round(now):
                 state.outbox.put(events.SendDatagram(endpoint, payload))
         for part in self._timers:
@@ -167,6 +165,23 @@ class ControlPlane:
             if due is not None and due <= now and not state.is_ended:
                 part.on_deadline(now)
                 self._propagate()
+
+    def busy_datagrams(self) -> list[events.SendDatagram]:
+        """Returns a `Busy` message for each other member.
+
+        Changes no state, so a signal handler may call it while another method runs.
+        """
+        own, current = self.state.own_id, self.state.map
+        if current is None:
+            return []
+        payload = self._packet(gossip.Busy())
+        others = [member for node, member in current.members.items() if node != own]
+        return [events.SendDatagram(member.endpoint, payload) for member in others]
+
+    def _packet(self, message: gossip.Message) -> bytes:
+        state = self.state
+        epoch = 0 if state.map is None else state.map.epoch
+        return encode(gossip.Packet(state.bootstrap.cluster, state.own_id, epoch, (message,)))
 
     def statistics(self) -> ControlStatistics:
         state = self.state
@@ -296,7 +311,7 @@ class ControlPlane:
             self._recovery.leaderless_ms(),
             state.log.status.last_index,
             state.data.unshared(),
-            state.data.busy_peers(),
+            state.busy_members(),
         )
 
     def _on_datagram(self, event: events.DatagramReceived) -> None:
@@ -324,6 +339,9 @@ class ControlPlane:
         if cluster is None or packet.cluster in (None, cluster):
             if gossip.Heartbeat in map(type, messages) and state.is_known(node, start):
                 self.heartbeats.receive(node, state.now)
+            # An unknown nonce counts too, because this node may have missed the sender's restart.
+            if gossip.Busy in map(type, messages) and state.map and node in state.map.members:
+                state.busy_at[node] = state.now
             if state.map is not None and not self._is_trusted(node, start, state.map):
                 packet = _without_claims_about_members(packet, state.map)
         state.swim.receive(packet, source, state.now, is_stream=is_stream)

@@ -24,6 +24,9 @@ from cluster.metadata.values import ClusterMap
 from cluster.options import ControlOptions
 from cluster.requests import Answer, Done, new_request_id
 
+#: A member counts as busy for this long after a `Busy` message. It sends two per second.
+_BUSY_S = 3.0
+
 
 class ControlState:
     """One generation of a node, restored from the records of its journal.
@@ -36,6 +39,7 @@ class ControlState:
         is_detached: the node was removed or reset, and ignores others until a CLUSTER MEET.
         has_contact: this node has got a CLUSTER MEET, or another node has contacted it.
         aliases: the nodes that were reached at endpoints which they do not announce.
+        busy_at: when members last sent `Busy`.
         is_unverified: the data directory may be an old copy, see `old_copies`.
         is_disputed: another process may have this node's id, see `duplicates`.
         is_ended: a `Restart` or `Stop` was issued; further input is ignored.
@@ -95,6 +99,7 @@ class ControlState:
         self.map: ClusterMap | None = None
         self.callbacks: dict[int, Callable[[Answer], None]] = {}
         self.resets: list[int] = []
+        self.busy_at: dict[NodeId, float] = {}
         self.is_detached = durable.is_detached
         self.is_unverified = log.map is not None and any(
             node != own or member.endpoint != endpoint for node, member in log.map.members.items()
@@ -145,6 +150,13 @@ class ControlState:
     def live_members(self) -> list[MemberView]:
         """Returns the nodes that are alive or suspected, including this one."""
         return [member for member in self.swim.members() if member.status.is_live]
+
+    def busy_members(self) -> tuple[NodeId, ...]:
+        """Returns the members that are in a long script or command.
+
+        They answer no gossip, so membership may report them as dead. They still serve afterwards.
+        """
+        return tuple([node for node, at in self.busy_at.items() if self.now < at + _BUSY_S])
 
     def is_deserted(self) -> bool:
         """Whether half of the members, or of the voters, are down.

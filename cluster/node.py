@@ -313,6 +313,14 @@ class ClusterNode:
     def members(self) -> Sequence[MemberView]:
         return self._plane.state.swim.members()
 
+    def busy_members(self) -> Sequence[NodeId]:
+        return self._plane.state.busy_members()
+
+    def report_busy(self) -> None:
+        for datagram in self._plane.busy_datagrams():
+            host, port = datagram.endpoint.host, datagram.endpoint.port
+            self._datagrams.send_quietly(self._names.known(host), port, datagram.payload)
+
     def is_member(self, node: NodeId, start: int) -> bool:
         state = self._plane.state
         return state.map is not None and node in state.map.members and state.is_known(node, start)

@@ -174,7 +174,7 @@ class Rebalancing:
 
     def _plan(self, current: ClusterMap, live: frozenset[NodeId]) -> commands.MapCommand | None:
         swap = replacement(current, live)
-        if swap and swap.old not in self._state.data.busy_peers():
+        if swap and swap.old not in self._state.busy_members():
             text = (
                 f"Node {swap.new} replaces the dead node {swap.old}, whose name or address it has"
             )

@@ -322,7 +322,7 @@ class Recovery:
             state.outbox.refuse(request_id, _MEMBERS_CHANGED)
             return
         replies = [reply for reply in survey.replies.values() if reply.cluster == current.cluster]
-        if error := _check_busy(survey.lost, state.data.busy_peers(), replies):
+        if error := _check_busy(survey.lost, state.busy_members(), replies):
             state.outbox.refuse(request_id, error)
             return
         leaderless_ms = [reply.leaderless_ms for reply in replies]
@@ -529,7 +529,7 @@ class Recovery:
 def _check_busy(
     lost: tuple[NodeId, ...], known: tuple[NodeId, ...], replies: list[NodeStateReply]
 ) -> str:
-    """Returns an error if this node or another one gets keepalives from a lost node."""
+    """Returns an error if this node or another one gets `Busy` messages from a lost node."""
     busy = set(known).union(*[reply.busy for reply in replies]).intersection(lost)
     if not busy:
         return ""

@@ -11,6 +11,6 @@ from typing import Annotated, Final
 from msgspec import Meta
 
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 19
+PROTOCOL_MAX: Final = 20
 
 Version = Annotated[int, Meta(ge=1, le=255)]

@@ -1,6 +1,6 @@
 """The gossip messages. These structs are the wire format; see docs/protocols/gossip.md.
 
-Probes (Ping, IndirectPing, Ack, Nack, Heartbeat) concern only sender and receiver. Claims (Alive,
+Ping, IndirectPing, Ack, Nack, Heartbeat and Busy concern only sender and receiver. Claims (Alive,
 Suspect, Dead, Left, Removed) are statements about a node and spread by gossip. They may arrive
 late, twice or out of order. The Sync messages compare whole tables over the reliable link.
 """
@@ -55,6 +55,10 @@ class Nack(Value, frozen=True, tag=4):
 
 class Heartbeat(Value, frozen=True, tag=12):
     """Input for the receiver's phi accrual detector. SWIM ignores it."""
+
+
+class Busy(Value, frozen=True, tag=13):
+    """The sender is running, but answers nothing until a long command ends. SWIM ignores it."""
 
 
 class Alive(Value, frozen=True, tag=5):
@@ -128,7 +132,7 @@ class SyncStates(Value, frozen=True, tag=11):
 
 
 Claim = Alive | Suspect | Dead | Left | Removed
-Message = Ping | IndirectPing | Ack | Nack | Heartbeat | Claim | SyncDigest | SyncStates
+Message = Ping | IndirectPing | Ack | Nack | Heartbeat | Busy | Claim | SyncDigest | SyncStates
 
 
 class Packet(Value, frozen=True):

@@ -30,6 +30,7 @@ from cluster.membership.local_node import LocalNode
 from cluster.membership.messages import (
     Ack,
     Alive,
+    Busy,
     Dead,
     Heartbeat,
     IndirectPing,
@@ -304,8 +305,8 @@ class Swim:
                 self._exchange.states(message, sender, source, now)
             case Ping():
                 pass  # answered after all other messages
-            case Heartbeat():
-                pass  # for the phi accrual detector
+            case Heartbeat() | Busy():
+                pass  # handled by the control plane
             case _:
                 self._claims.judge(message, sender, now)
 

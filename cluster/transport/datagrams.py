@@ -6,7 +6,8 @@ not resolved yet. Invalid datagrams are counted by reason and get no reply.
 
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import trio
 
@@ -79,24 +80,35 @@ class Datagrams:
         if not addresses:
             self._dropped += 1
             return False
-        is_ipv6 = self._socket.family == socket.AF_INET6
-        address = next((one for one in addresses if (":" in one) == is_ipv6), None)
+        address = self._choose(addresses)
         if address is None:
             self._dropped += 1
             if self._unreachable.count("family", self._monotonic()):
-                logger.warning(_OTHER_FAMILY, endpoint, 6 if is_ipv6 else 4)
+                version = 6 if self._socket.family == socket.AF_INET6 else 4
+                logger.warning(_OTHER_FAMILY, endpoint, version)
             return False
-        sealed = self._sealer.seal(payload)
         try:
-            self._socket.sendto(sealed, (address, endpoint.port))
+            self._transmit(address, endpoint.port, payload)
         except OSError as failure:
             # A full buffer, no route, or an ICMP error for an earlier datagram.
             logger.debug("A datagram to %s was dropped: %s", endpoint, failure)
             self._dropped += 1
             return False
-        self._sent += 1
-        self._bytes_out += len(sealed)
         return True
+
+    def send_quietly(self, addresses: Sequence[str], port: int, payload: bytes) -> None:
+        """Like `send`, but resolves no name and logs nothing, so a signal handler may call it."""
+        if address := self._choose(addresses):
+            with suppress(OSError):
+                self._transmit(address, port, payload)
+
+    def _choose(self, addresses: Sequence[str]) -> str | None:
+        is_ipv6 = self._socket.family == socket.AF_INET6
+        return next((one for one in addresses if (":" in one) == is_ipv6), None)
+
+    def _transmit(self, address: str, port: int, payload: bytes) -> None:
+        self._bytes_out += self._socket.sendto(self._sealer.seal(payload), (address, port))
+        self._sent += 1
 
     async def receive(self) -> list[tuple[Endpoint, Opened]]:
         """Waits for datagrams. Returns the valid ones, with their sources, and counts the rest."""

@@ -169,7 +169,7 @@ class NodeStateReply(msgspec.Struct, frozen=True, array_like=True, tag=19):
     last_index: Number = 0
     #: See `DataPort.unshared`. Nodes before version 9 skip it, so it is sent at any version.
     unshared: tuple[str, ...] = ()
-    #: See `DataPort.busy_peers`. Older nodes skip it, too.
+    #: See `ControlState.busy_members`. Older nodes skip it, too.
     busy: tuple[NodeId, ...] = ()
 
 

@@ -63,6 +63,12 @@ class NameCache:
             self._send.send_nowait(host)
         return None if answer is None else answer.addresses
 
+    def known(self, host: str) -> tuple[str, ...]:
+        """Returns a host's cached addresses. Starts no lookup, so a signal handler may call it."""
+        if answer := self._answers.get(host):
+            return answer.addresses
+        return (host,) if is_numeric(host) else ()
+
     async def run(self) -> None:
         """Resolves the names that `find` has missed, one at a time, until cancelled."""
         async for host in self._receive:

@@ -21,7 +21,7 @@ from meridian_resp.commands.cluster.meridian_documents import (
 )
 from meridian_resp.commands.cluster.meridian_values import JsonObject, plain
 from meridian_resp.routing.forwarding import ForwardingStatistics
-from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus
+from meridian_resp.session.cluster_port import ClusterPort
 
 EVENTS_SHOWN_MAX = 50
 
@@ -58,14 +58,13 @@ def report_of(
     events: Sequence[Event] = (),
     throttle_mb: int = 0,
     datacenters: Sequence[Datacenter] = (),
-    replication: ReplicationStatus | None = None,
 ) -> ClusterReport:
     """Returns the current state of this node."""
     statistics = port.statistics()
 
     async def describe() -> JsonObject:
         await collect_reports(port)
-        summary = status_document(port, throttle_mb, replication)
+        summary = status_document(port, throttle_mb)
         await trio.lowlevel.checkpoint()
         nodes = node_documents(port)
         await trio.lowlevel.checkpoint()

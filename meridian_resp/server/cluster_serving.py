@@ -59,6 +59,8 @@ _CHECK_S: Final = 0.1
 _TIMER_EARLY_S: Final = 0.002
 #: How long a stopping node tries to hand over its leaderships, and to save that it has stopped.
 _RESIGN_S: Final = 3.0
+#: Time in a long tick before the first `Busy` datagram, and between two of them.
+_BUSY_INTERVAL_S: Final = 0.5
 #: The modules whose state `keep_alive` changes, so it must not interrupt them.
 _SENDING_MODULES: Final = ("cluster.transport.", Connections.__module__)
 
@@ -166,7 +168,7 @@ class ClusterServing:
         #: When the replication core must be called next. If the call is more than `_CHECK_S` late,
         #: this process is assumed to have been paused.
         self._due_at = math.inf
-        self._kept_alive_at = -math.inf
+        self._kept_alive_at = self._reported_busy_at = -math.inf
         self.busy_timer = BusyTimer(
             self.keep_alive,
             _SENDING_MODULES,
@@ -345,6 +347,9 @@ class ClusterServing:
         try:
             self.connections.keep_alive()
             self._peers.fill_buffers()
+            if now >= max(self._due_at, self._reported_busy_at) + _BUSY_INTERVAL_S:
+                self._reported_busy_at = now
+                self._port.report_busy()
         except MemoryError as failure:  # a link may have lost frames, so the process must end
             report_fault(failure, "a keepalive")
 

@@ -93,7 +93,6 @@ def _sources(node: Node, activity: Activity) -> HttpSources:
             events=node.cluster_events,
             throttle_mb=settings.transfer_throughput_mb,
             datacenters=own_datacenters(node.serving.replicas.core.state),
-            replication=node.replication(),
         )
 
     return HttpSources(

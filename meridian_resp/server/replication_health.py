@@ -74,7 +74,6 @@ class ReplicationHealth:
             connected=tuple(map(NodeId, sorted(self._connections.by_node.keys() - missing))),
             ahead=tuple(sorted(filter(self._replicas.is_ahead_of_map, self._replicas.served))),
             stalled=tuple(sorted(stalled)),
-            busy=self._replicas.core.state.busy_peers(),
         )
 
     def log_changes(self, now: float) -> None:

@@ -63,6 +63,15 @@ class ClusterPort(Protocol):
     def members(self) -> Sequence[MemberView]:
         """Returns all known nodes, including this one."""
 
+    def busy_members(self) -> Sequence[NodeId]:
+        """Returns the nodes in a long script or command. `members` may show them as dead."""
+
+    def report_busy(self) -> None:
+        """Sends a `Busy` datagram to all members. Call it twice a second during a long tick.
+
+        Changes only the state of `cluster.transport`, so a signal handler may call it.
+        """
+
     def claims(self) -> Claim:
         """Returns the slots that were assigned to this node while it belongs to no cluster."""
 
@@ -128,7 +137,6 @@ class ReplicationStatus:
         connected: the other nodes that answer on a data connection.
         ahead: partitions led here whose log has a split that the map lacks.
         stalled: partitions whose leader does not serve, because it cannot commit.
-        busy: the nodes that send keepalives, as during a long script or command.
     """
 
     partitions: int
@@ -137,7 +145,6 @@ class ReplicationStatus:
     connected: tuple[NodeId, ...]
     ahead: tuple[int, ...] = ()
     stalled: tuple[int, ...] = ()
-    busy: tuple[NodeId, ...] = ()
 
     @property
     def unavailable(self) -> tuple[int, ...]:

@@ -199,6 +199,12 @@ class FakeCluster:
         self.on_request(request)
         return self.answer(request)
 
+    def busy_members(self) -> Sequence[NodeId]:
+        return ()
+
+    def report_busy(self) -> None:
+        """There is no gossip."""
+
     def publication_backlog_bytes(self) -> int:
         return self.backlog_bytes
 

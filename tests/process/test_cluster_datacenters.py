@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.cluster_processes import ClusterProcess, cluster_of, wait_healthy, wait_until
+from tests.harness.server_process import Wire
+from tests.harness.simulated_server import request
 from tests.process.test_cluster_operations import OPTIONS, document, join, wait_settled
 from tests.process.test_cluster_recovery import ctl, is_noticed
 
@@ -85,3 +87,26 @@ def test_switchover_and_failover(tmp_path: Path, capfd: pytest.CaptureFixture[st
         )
         assert home[0].ask("GET last").startswith((b"-CLUSTERDOWN", b"-LOADING", b"-NOQUORUM"))
         assert asked.ask("GET last") == b"again"
+
+
+def test_a_busy_home_is_not_lost_for_a_node_that_has_restarted(tmp_path: Path) -> None:
+    """A busy node accepts no connection. After a failover, it would acknowledge lost writes."""
+    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1")
+    (tmp_path / "dc2").mkdir()
+    with (
+        cluster_of(tmp_path, 1, options=options) as (home,),
+        cluster_of(tmp_path / "dc2", 1, options=(*options, "--datacenter", "dc2")) as (asked,),
+    ):
+        join(home, asked)
+        wait_settled(home, 0)
+        assert ctl(asked, "datacenter", "copies", "dc2", "1", "--wait") == 0
+        loss = f"MERIDIAN LOSS {home.ask('CLUSTER MYID').split()[-1].decode()}"
+        failover = ("datacenter", "failover", "--accept-loss", "dc1", "--yes")
+        with Wire(home.socket_path) as wire:
+            asked.kill()
+            wire.send(request("EVAL", "while true do end", 0))
+            asked.start()
+            wait_until(lambda: b"is running, but busy" in asked.ask(loss), 60, "a refusal")
+            assert ctl(asked, *failover) == 1
+            home.kill()
+        wait_until(lambda: ctl(asked, *failover) == 0, 60, "the failover is done", pause_s=1)

@@ -46,7 +46,7 @@ def test_the_status_tells_a_busy_node_from_a_dead_one(tmp_path: Path) -> None:
             for change in ("LOSS", "ACCEPT-LOSS 1"):
                 assert b"is running, but busy" in asked.ask(f"MERIDIAN {change} {busy_id}")
             killed.kill()
-            killed.start()  # a busy node accepts no connection, so only `asked` can tell
+            killed.start()
             refusal = b"is running, but busy"
             wait_until(lambda: refusal in killed.ask(f"MERIDIAN LOSS {busy_id}"), 60, "a refusal")
             killed.kill()

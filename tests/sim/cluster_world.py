@@ -5,7 +5,7 @@ power failure can drop or tear it.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
@@ -54,7 +54,6 @@ class SimulatedData:
         self.former_copies: list[SlotSet] = []
         self.reported = NodeReport()
         self.unshared_nouns: tuple[str, ...] = ()
-        self.busy: tuple[NodeId, ...] = ()
 
     def key_count(self) -> int:
         return sum(self.keys.values())
@@ -70,9 +69,6 @@ class SimulatedData:
 
     def unshared(self) -> tuple[str, ...]:
         return self.unshared_nouns
-
-    def busy_peers(self) -> tuple[NodeId, ...]:
-        return self.busy
 
     def report(self) -> NodeReport:
         return self.reported
@@ -198,6 +194,23 @@ class World:
         """Stops the process for a while, like SIGSTOP."""
         machine.paused_until = max(machine.paused_until, self.network.now + seconds)
         self.network.at(machine.paused_until, partial(self._resume, machine, machine.process))
+
+    def occupy(
+        self, machine: SimulatedMachine, seconds: float, witnesses: Sequence[SimulatedMachine]
+    ) -> None:
+        """Pauses the process as a long script does. Only the witnesses get its `Busy` messages."""
+        self.pause(machine, seconds)
+        process, endpoints = machine.process, {each.port.endpoint for each in witnesses}
+        assert process is not None
+
+        def report() -> None:
+            if not process.is_over and self.network.now < machine.paused_until:
+                for datagram in process.plane.busy_datagrams():
+                    if datagram.endpoint in endpoints:
+                        self._do(machine, process, datagram)
+                self.network.after(0.5, report)
+
+        report()
 
     def local(self, machine: SimulatedMachine) -> float:
         """The machine's own clock."""

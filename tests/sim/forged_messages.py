@@ -284,8 +284,9 @@ class Forger:
         if kind in (gossip.Ack, gossip.Nack):
             answer: gossip.Message = kind(sequence)
             return answer
-        if kind is gossip.Heartbeat:
-            return gossip.Heartbeat()
+        if kind in (gossip.Heartbeat, gossip.Busy):
+            empty: gossip.Message = kind()
+            return empty
         if kind is gossip.Alive:
             return self._alive(rng.choice((sender, self._node())))
         if kind in (gossip.Suspect, gossip.Dead):

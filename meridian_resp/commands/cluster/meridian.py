@@ -87,9 +87,7 @@ def meridian(context: Context, arguments: list[bytes]) -> Reply:
 def meridian_cluster_status(context: Context, arguments: list[bytes]) -> Later:
     """MERIDIAN CLUSTER-STATUS."""
     throttle_mb = context.settings.transfer_throughput_mb
-    return _with_reports(
-        context, lambda port: status_document(port, throttle_mb, context.server.replication())
-    )
+    return _with_reports(context, lambda port: status_document(port, throttle_mb))
 
 
 @command(
@@ -136,8 +134,7 @@ def meridian_plan(context: Context, arguments: list[bytes]) -> Later:
         plan = await context.server.compute(lambda: make_cluster_plan(cluster_map, live))
         await collect_reports(port)
         throttle_mb = context.settings.transfer_throughput_mb
-        replication = context.server.replication()
-        return _json(plan_document(port, cluster_map, plan, throttle_mb, replication))
+        return _json(plan_document(port, cluster_map, plan, throttle_mb))
 
     return Later(work)
 

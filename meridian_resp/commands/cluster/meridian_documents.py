@@ -22,7 +22,7 @@ from meridian_resp.commands.cluster.meridian_values import JsonObject, JsonValue
 
 if TYPE_CHECKING:
     from cluster.membership.events import MemberView
-    from meridian_resp.session.cluster_port import ClusterPort, ReplicationStatus
+    from meridian_resp.session.cluster_port import ClusterPort
 
 
 #: Phi is rounded to this many decimals. For a healthy node, it can have hundreds of zeros after
@@ -64,9 +64,7 @@ class Loads:
             self.holds.update({*state.voters, *state.remote})
 
 
-def status_document(
-    port: ClusterPort, throttle_mb: int, replication: ReplicationStatus | None
-) -> JsonObject:
+def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
     """Returns a summary of the cluster and its problems, the most important first."""
     cluster_map = port.map()
     views = port.members()
@@ -86,7 +84,6 @@ def status_document(
         }
     overview = overview_of(port, cluster_map)
     partitions = cluster_map.partitions.values()
-    busy = () if replication is None else replication.busy
     owned = sum(len(partition.slots) for partition in partitions)
     document |= {
         "cluster": cluster_map.cluster,
@@ -100,7 +97,7 @@ def status_document(
         "pinned_partitions": sum(partition.is_pinned for partition in partitions),
         "unserved": overview.unserved(),
         "degraded": overview.degraded(),
-        "troubles": [*_troubles(port, cluster_map, overview, busy), *_log_troubles(port)],
+        "troubles": [*_troubles(port, cluster_map, overview), *_log_troubles(port)],
         "keys": sum(state.keys for state in overview.partitions),
         "size_bytes": sum(state.size_bytes for state in overview.partitions),
         "moves": plain(overview.moves(throttle_mb << 20)),
@@ -132,11 +129,8 @@ def troubles(port: ClusterPort) -> Iterable[str]:
     return _troubles(port, cluster_map, Overview(cluster_map, _live(port.members())))
 
 
-def _troubles(
-    port: ClusterPort, cluster_map: ClusterMap, overview: Overview, busy: Collection[NodeId] = ()
-) -> Iterable[str]:
-    """Yields warnings. Membership reports the `busy` nodes as dead, but they are running."""
-    live = _live(port.members())
+def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) -> Iterable[str]:
+    live, busy = _live(port.members()), port.busy_members()
     for node in sorted((cluster_map.members.keys() - live).intersection(busy)):
         member = cluster_map.members[node]
         yield (
@@ -145,7 +139,7 @@ def _troubles(
         )
     live.update(busy)
     yield from overview.unserved()
-    if lost_majority := _lost_majority(port, busy):
+    if lost_majority := _lost_majority(port):
         yield lost_majority
     yield from overview.degraded()
     yield from overview.disk_troubles()
@@ -211,7 +205,7 @@ def _names(cluster_map: ClusterMap) -> JsonObject:
     return {node: member.name for node, member in cluster_map.members.items()}
 
 
-def _lost_majority(port: ClusterPort, busy: Collection[NodeId] = ()) -> str:
+def _lost_majority(port: ClusterPort) -> str:
     """Returns a warning if the metadata log has too few live voters, as far as this node knows."""
     voters = port.metadata().voters
     dead = {view.node for view in port.members() if not view.status.is_live}
@@ -221,7 +215,7 @@ def _lost_majority(port: ClusterPort, busy: Collection[NodeId] = ()) -> str:
     elif cluster_map is not None:
         # This node may list former voters, which were drained and then switched off.
         dead = {node for node in dead.intersection(voters) if _is_needed(cluster_map, node)}
-    lost = sorted(dead.intersection(voters).difference(busy))
+    lost = sorted(dead.intersection(voters).difference(port.busy_members()))
     if not voters or 2 * len(lost) < len(voters):
         return ""
     return (
@@ -380,14 +374,9 @@ def map_document(port: ClusterPort, cluster_map: ClusterMap) -> JsonObject:
 
 
 def plan_document(
-    port: ClusterPort,
-    cluster_map: ClusterMap,
-    plan: ClusterPlan,
-    throttle_mb: int,
-    replication: ReplicationStatus | None,
+    port: ClusterPort, cluster_map: ClusterMap, plan: ClusterPlan, throttle_mb: int
 ) -> JsonObject:
     """Returns the moves that the status would show right after the plan is committed."""
-    busy = () if replication is None else replication.busy
     before = Loads(cluster_map, overview_of(port, cluster_map))
     planned = plan_moves(cluster_map, plan.command)
     after = overview_of(port, planned)
@@ -411,7 +400,7 @@ def plan_document(
         ],
         "names": _names(cluster_map),
         # The plan's notes suggest commands that need a majority.
-        "notes": [lost] if (lost := _lost_majority(port, busy)) else plan.notes,
+        "notes": [lost] if (lost := _lost_majority(port)) else plan.notes,
     }
 
 

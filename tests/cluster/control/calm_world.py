@@ -34,8 +34,12 @@ class CalmWorld:
             self.ask(machine, Meet((self.machines[0].port.endpoint,)))
         self.run_until(self.is_agreed)
 
+    def responsive(self) -> list[SimulatedMachine]:
+        """Returns the machines that run and are not paused."""
+        return [it for it in self.world.running() if it.paused_until <= self.network.now]
+
     def is_agreed(self) -> bool:
-        maps = [machine.map for machine in self.world.running()]
+        maps = [machine.map for machine in self.responsive()]
         first = maps[0]
         return first is not None and all(
             m is not None and (m.cluster, m.epoch) == (first.cluster, first.epoch) for m in maps

@@ -27,8 +27,7 @@ def test_all_live_members_have_an_announced_change() -> None:
 def test_a_change_is_not_reported_as_in_use_while_a_member_is_busy(witness: int) -> None:
     world = formed()
     first, _, busy = world.machines
-    world.machines[witness].data.busy = (busy.state.own_id,)
-    busy.paused_until = world.network.now + 60
+    world.world.occupy(busy, 60, [world.machines[witness]])
     world.run_until(lambda: len(first.state.live_members()) == 2, 30.0)
     done = world.must(first, command_for({}, LIBRARIES))
     assert "does not use it yet" in world.refused(first, AnnounceEpoch(done.epoch))
@@ -40,16 +39,14 @@ def test_a_change_is_not_reported_as_in_use_while_a_member_is_busy(witness: int)
 def test_a_busy_member_delays_no_dump_and_no_change_after_its_death() -> None:
     world = formed()
     first, _, busy = world.machines
-    first.data.busy = (busy.state.own_id,)
-    world.world.crash(busy, "kept")
+    world.world.occupy(busy, 600, [first])
     world.run_until(lambda: len(first.state.live_members()) == 2, 30.0)
     began = world.network.now
     world.must(first, AwaitShared("library"))
     assert world.network.now - began < 1
-    seen = iter([first.data.busy] * 3)
-    first.data.busy_peers = lambda: next(seen, ())
+    world.world.crash(busy, "kept")
     world.must(first, AnnounceEpoch(map_of(first).epoch))
-    assert 2 < world.network.now - began < 5
+    assert 2 < world.network.now - began < 6
 
 
 def test_a_live_member_with_an_unshared_index_is_named() -> None:

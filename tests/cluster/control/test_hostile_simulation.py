@@ -25,7 +25,7 @@ def test_forged_messages_change_nothing() -> None:
         raise
     assert outcome.refused
     assert len(outcome.sent) > 20, outcome.sent
-    assert len(MESSAGES) > 20 and len(GOSSIP_MESSAGES) == 12
+    assert len(MESSAGES) > 20 and len(GOSSIP_MESSAGES) == 13
 
 
 @pytest.mark.slow

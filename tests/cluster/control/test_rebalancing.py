@@ -404,12 +404,11 @@ def test_a_node_is_not_replaced_by_its_namesake_while_it_is_busy() -> None:
     world = with_names("db1", "db2", "db3")
     first, second, busy = world.machines
     old = busy.state.own_id
-    first.data.busy = second.data.busy = (old,)
-    world.world.crash(busy, "kept")
+    world.world.occupy(busy, 600, [first, second])
     world.meet(world.world.add(world.options, metadata=NodeMetadata(name="db3")))
     world.run(60.0)
     assert [m.state for m in map_of(first).members.values()] == [MemberState.ACTIVE] * 4
-    first.data.busy = second.data.busy = ()
+    world.world.crash(busy, "kept")
     world.run_until(lambda: old not in map_of(first).members, 200.0)
 
 

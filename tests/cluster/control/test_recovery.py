@@ -47,7 +47,7 @@ def lose(world: CalmWorld, machines: list[SimulatedMachine]) -> tuple[NodeId, ..
         nodes.append(machine.node)
         world.world.crash(machine, "kept")
     world.run(15.0)
-    running = world.world.running()
+    running = world.responsive()
     world.run_until(lambda: all(len(m.state.live_members()) == len(running) for m in running), 90)
     return tuple(nodes)
 
@@ -141,11 +141,12 @@ def test_only_dead_members_can_be_declared_lost() -> None:
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_node_that_any_member_knows_as_busy_is_not_lost(witness: int, count: int) -> None:
     world = with_keys(5)
-    asked, nodes = world.machines[3], lose(world, world.machines[:count])
-    world.machines[3 + witness].data.busy = nodes[-1:]
+    asked, (busy, *crashed) = world.machines[3], world.machines[:count]
+    world.world.occupy(busy, 600, [world.machines[3 + witness]])
+    nodes = (*lose(world, crashed), busy.state.own_id)
     for request in (r.ShowLoss(nodes), AcceptLoss(nodes, 99), r.AcceptOldCopies(nodes)):
         assert f"{nodes[-1]} is running, but busy" in world.refused(asked, request)
-    world.machines[3 + witness].data.busy = ()
+    lose(world, [busy])
     accept(world, asked, nodes)
 
 
