@@ -10,6 +10,7 @@ callers that know the name add it.
 import struct
 from typing import TYPE_CHECKING
 
+import msgspec
 from crc32c import crc32c as _crc32c
 
 from storage.errors import CorruptionError
@@ -74,3 +75,14 @@ def decode_blob(data: bytes | memoryview, offset: int = 0) -> tuple[bytes, int]:
     if end > len(data):
         raise CorruptionError("", offset, f"blob of {length} bytes ends after the data")
     return bytes(data[start:end]), end
+
+
+def decode_struct[T](decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
+    """Decodes stored MessagePack. Raises `CorruptionError`, with a text that begins with `what`.
+
+    A decoder skips unknown fields recursively, so deeply nested ones can exhaust the stack.
+    """
+    try:
+        return decoder.decode(data)
+    except (msgspec.DecodeError, RecursionError) as failure:
+        raise CorruptionError("", None, f"{what} can't be decoded: {failure}") from None

@@ -12,6 +12,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 from msgspec import Meta
 
+from storage.codec import decode_struct
 from storage.entry_format import KeyCounts
 from storage.errors import CorruptionError
 from storage.keys import SLOT_COUNT, KeyRange, slot_range
@@ -85,16 +86,17 @@ class SplitPart(msgspec.Struct, frozen=True, array_like=True):
         _check_slots(self.slots)
 
 
+_state_decoder = msgspec.msgpack.Decoder(GroupState)
+_split_decoder = msgspec.msgpack.Decoder(list[SplitPart])
+
+
 def encode_state(state: GroupState) -> bytes:
     return msgspec.msgpack.encode(state)
 
 
 def decode_state(data: bytes) -> GroupState:
     """Raises `CorruptionError` if the bytes are not from `encode_state`."""
-    try:
-        return msgspec.msgpack.decode(data, type=GroupState)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CorruptionError("", None, f"the state of a group is malformed: {error}") from error
+    return decode_struct(_state_decoder, data, "the state of a group")
 
 
 def encode_split(parts: Sequence[SplitPart]) -> bytes:
@@ -104,10 +106,7 @@ def encode_split(parts: Sequence[SplitPart]) -> bytes:
 
 def decode_split(group: int, data: bytes) -> list[SplitPart]:
     """Raises `CorruptionError` if the bytes are not a split of this group."""
-    try:
-        parts = msgspec.msgpack.decode(data, type=list[SplitPart])
-    except msgspec.DecodeError as error:
-        raise CorruptionError("", None, f"a split is malformed: {error}") from error
+    parts = decode_struct(_split_decoder, data, "a split")
     numbers = [part.group for part in parts]
     if numbers[:1] != [group] or numbers != sorted(set(numbers)):
         raise CorruptionError("", None, f"a split of group {group} names the wrong groups")

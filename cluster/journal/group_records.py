@@ -10,7 +10,7 @@ import msgspec
 
 from cluster.journal.records import Record, RecordKind
 from cluster.replication.messages import JournalRecord
-from storage.errors import CorruptionError
+from storage.codec import decode_struct
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[JournalRecord])
@@ -23,11 +23,7 @@ class GroupRecords:
         self.by_group: dict[int, JournalRecord] = {}
         for record in recovered:
             if record.kind is RecordKind.GROUPS:
-                try:
-                    found = _decoder.decode(record.payload)
-                except msgspec.DecodeError as failure:
-                    text = f"the journal has an unreadable record of groups: {failure}"
-                    raise CorruptionError("", None, text) from failure
+                found = decode_struct(_decoder, record.payload, "the journal's record of groups")
                 self.by_group.update({one.group: one for one in found})
 
     def add(self, records: Sequence[JournalRecord]) -> Record:

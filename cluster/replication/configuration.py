@@ -13,6 +13,7 @@ import attrs
 import msgspec
 
 from cluster.raft.quorum import majority_of
+from storage.codec import decode_struct
 from storage.errors import CorruptionError
 from storage.group_state import Index
 
@@ -83,10 +84,7 @@ def decode_configuration(data: bytes) -> Configuration:
     Raises:
         CorruptionError: the bytes are malformed.
     """
-    try:
-        configuration = _decoder.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CorruptionError("", None, f"a configuration cannot be read: {error}") from error
+    configuration = decode_struct(_decoder, data, "a configuration")
     if not configuration.voters:
         raise CorruptionError("", None, "a configuration has no voters")
     return configuration

@@ -15,6 +15,7 @@ import msgspec
 from meridian_resp.keyspace.collection import ChangedElement, Collection, Element, Summary
 from meridian_resp.keyspace.digests import mixed
 from meridian_resp.keyspace.kinds import Kind
+from storage.codec import decode_struct
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ class PackedPages(msgspec.Struct, array_like=True):
     pages: list[Element]
 
 
-_decode = msgspec.msgpack.Decoder(PackedPages).decode
+_decoder = msgspec.msgpack.Decoder(PackedPages)
 
 
 class PagedString(Collection):
@@ -109,10 +110,7 @@ class PagedString(Collection):
     @classmethod
     def unpack(cls, packed: bytes) -> PagedString:
         value = cls()
-        try:
-            value.load(_decode(packed).pages)
-        except msgspec.MsgspecError as failure:
-            raise CorruptionError("", None, f"a string can't be decoded: {failure}") from None
+        value.load(decode_struct(_decoder, packed, "a string").pages)
         if not value.count:
             raise CorruptionError("", None, "a paged string has no page")
         return value

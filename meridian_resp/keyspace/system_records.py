@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from meridian_resp.keyspace.kinds import Kind
+from storage.codec import decode_struct
 from storage.entry_format import EntryKind, decode_effects, decode_header
 from storage.errors import CorruptionError
 from storage.group_state import key_ranges
@@ -138,12 +139,7 @@ def encode_position(version: int, position: Position | None) -> bytes:
 
 def decode_position(record: bytes) -> Position | None:
     """Decodes a record of `encode_position`. Raises CorruptionError."""
-    try:
-        return _position_decoder.decode(_payload(record, 1))
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CorruptionError(
-            "", None, f"the record of the position is malformed: {error}"
-        ) from None
+    return decode_struct(_position_decoder, _payload(record, 1), "the record of the position")
 
 
 def announce_loss(store: Store, returning: Mapping[int, int]) -> None:

@@ -29,7 +29,7 @@ from meridian_resp.keyspace.collection import (
 )
 from meridian_resp.keyspace.kinds import Kind
 from meridian_resp.keyspace.values import ABSENT, Entry, Live
-from storage.codec import decode_blob, encode_blob, encode_varint
+from storage.codec import decode_blob, decode_struct, encode_blob, encode_varint
 from storage.errors import CorruptionError
 from storage.keys import element_prefix
 from storage.records import (
@@ -77,7 +77,7 @@ plain_header = struct.Struct(">BQ").pack
 _expiring_header = struct.Struct(">BQQ").pack
 _kind_and_crc = struct.Struct(">BI").pack
 _encode = msgspec.msgpack.Encoder().encode
-_decode_summary = msgspec.msgpack.Decoder(Summary).decode
+_summary_decoder = msgspec.msgpack.Decoder(Summary)
 
 Records = list[tuple[bytes, bytes]]
 
@@ -230,10 +230,7 @@ def key_expiry_of(record: bytes) -> int:
 
 
 def _summary_of(encoded: bytes, kind: int) -> Summary:
-    try:
-        summary = _decode_summary(encoded)
-    except msgspec.MsgspecError as failure:
-        raise CorruptionError("", None, f"a collection can't be decoded: {failure}") from None
+    summary = decode_struct(_summary_decoder, encoded, "a collection")
     end = left = summary.count
     for index, count in summary.removals:
         # The index of a group or consumer is not an offset. At least the counters precede it.

@@ -22,6 +22,7 @@ from meridian_resp.types.hashes.expiries import (
     Expiries,
     decode_expiries,
 )
+from storage.codec import decode_struct
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class FieldUpdate:
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(PackedHash).decode
+_decoder = msgspec.msgpack.Decoder(PackedHash)
 
 
 class Hash(Collection):
@@ -200,10 +201,7 @@ class Hash(Collection):
 
     @classmethod
     def unpack(cls, packed: bytes) -> Hash:
-        try:
-            decoded = _decode(packed)
-        except msgspec.MsgspecError as failure:
-            raise CorruptionError("", None, f"a hash can't be decoded: {failure}") from None
+        decoded = decode_struct(_decoder, packed, "a hash")
         made = cls()
         made.fields = fields = decoded.fields
         values = fields.values()

@@ -24,6 +24,7 @@ from meridian_resp.types.lists.positions import (
 )
 from meridian_resp.types.lists.quicklist import Quicklist
 from meridian_resp.types.lists.stored_ends import StoredEnds
+from storage.codec import decode_struct
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class PackedList(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(PackedList).decode
+_decoder = msgspec.msgpack.Decoder(PackedList)
 
 
 # Not frozen, which would make creation three times slower.
@@ -180,10 +181,7 @@ class List(Collection):
 
     @classmethod
     def unpack(cls, packed: bytes) -> List:
-        try:
-            elements = _decode(packed).elements
-        except msgspec.MsgspecError as failure:
-            raise CorruptionError("", None, f"a list can't be decoded: {failure}") from None
+        elements = decode_struct(_decoder, packed, "a list").elements
         made = cls()
         made.elements = Quicklist(elements)
         made.count, made.content_bytes = len(elements), sum(map(len, elements))

@@ -19,7 +19,7 @@ from meridian_resp.keyspace.sharded_dict import AnyDict, ShardedDict, free_items
 from meridian_resp.keyspace.stored_dict import PART_COUNT_PEAK, StoredDict
 from meridian_resp.keyspace.value_records import named_element, payloads_by_name, removed_element
 from meridian_resp.protocol.numbers import INT64_TEXT_BYTES_MAX, parse_int64
-from storage.errors import CorruptionError
+from storage.codec import decode_struct
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -57,7 +57,7 @@ class PackedSet(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(PackedSet).decode
+_decoder = msgspec.msgpack.Decoder(PackedSet)
 
 
 class Set(Collection):
@@ -125,10 +125,7 @@ class Set(Collection):
 
     @classmethod
     def unpack(cls, packed: bytes) -> Set:
-        try:
-            return cls(_decode(packed).members)
-        except msgspec.MsgspecError as failure:
-            raise CorruptionError("", None, f"a set can't be decoded: {failure}") from None
+        return cls(decode_struct(_decoder, packed, "a set").members)
 
     def records(self) -> Iterator[Element]:
         return map(named_element, self.members, repeat(b""))

@@ -26,6 +26,7 @@ from meridian_resp.keyspace.value_records import named_element, payloads_by_name
 from meridian_resp.protocol.numbers import format_double
 from meridian_resp.types.sorted_sets.ordering import OrderDraft
 from meridian_resp.types.sorted_sets.scores import SCORE_BYTES, order_key
+from storage.codec import decode_struct
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ class PackedSortedSet(msgspec.Struct, array_like=True):
 
 _SCORE: Final = struct.Struct(">d")
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(PackedSortedSet).decode
+_decoder = msgspec.msgpack.Decoder(PackedSortedSet)
 
 
 class SortedSet(Collection):
@@ -218,10 +219,7 @@ class SortedSet(Collection):
 
     @classmethod
     def unpack(cls, packed: bytes) -> SortedSet:
-        try:
-            return cls(_decode(packed).scores)
-        except msgspec.MsgspecError as failure:
-            raise CorruptionError("", None, f"a sorted set can't be decoded: {failure}") from None
+        return cls(decode_struct(_decoder, packed, "a sorted set").scores)
 
     def records(self) -> Iterator[Element]:
         return map(named_element, self.scores, map(_SCORE.pack, self.scores.values()), strict=True)

@@ -25,7 +25,7 @@ from meridian_resp.keyspace.stored_elements import existing
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.types.streams.ids import ID_BYTES, ID_MAX, Timeline, format_id, id_of
 from meridian_resp.types.streams.stored_entries import StoredEntries
-from storage.codec import checksum
+from storage.codec import checksum, decode_struct
 from storage.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class PackedStream(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(PackedStream).decode
+_decoder = msgspec.msgpack.Decoder(PackedStream)
 _decode_words = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
@@ -369,10 +369,7 @@ class Stream(Collection):
 
     @classmethod
     def unpack(cls, packed: bytes) -> Stream:
-        try:
-            records = _decode(packed).records
-        except msgspec.MsgspecError as failure:
-            raise CorruptionError("", None, f"a stream can't be decoded: {failure}") from None
+        records = decode_struct(_decoder, packed, "a stream").records
         made = cls()
         made.load(records)
         if not made.has_counters:

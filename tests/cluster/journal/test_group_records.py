@@ -17,5 +17,5 @@ def test_the_newest_record_of_each_group_survives_restart_and_compaction() -> No
 
 
 def test_an_unreadable_record_stops_the_start() -> None:
-    with pytest.raises(CorruptionError, match="unreadable record of groups"):
+    with pytest.raises(CorruptionError, match="record of groups can't be decoded"):
         GroupRecords([Record(RecordKind.GROUPS, b"\x92\x01")])
