@@ -43,6 +43,7 @@ from cluster.statistics import ControlStatistics
 from cluster.transport import messages as wire
 
 _MEMBERS_ONLY: Final = (wire.RaftMessage, wire.ProposalRequest, wire.ReportRequest)
+_BUSY_PROTOCOL: Final = 20
 #: As in Redis, a node stays ignored for a minute after CLUSTER FORGET.
 _FORGET_S: Final = 60.0
 _NO_CLUSTER: Final = "ERR this node is in no cluster yet; CLUSTER MEET it with another node first"
@@ -117,7 +118,7 @@ class ControlPlane:
 
     def handle(self, event: events.Input, now: float) -> None:
         state = self.state
-        state.now = now
+        state.advance(now)
         if state.is_ended:
             return
         if isinstance(event, events.DatagramReceived):
@@ -155,9 +156,11 @@ class ControlPlane:
     def on_deadline(self, now: float) -> None:
         """Runs the parts whose deadlines have passed."""
         state = self.state
-        state.now = now
+        state.advance(now)
         if now >= self.heartbeats.send_at and not state.is_ended:
-            payload = self._packet(gossip.Heartbeat())
+            epoch = 0 if state.map is None else state.map.epoch
+            beat = (gossip.Heartbeat(),)
+            payload = encode(gossip.Packet(state.bootstrap.cluster, state.own_id, epoch, beat))
             for endpoint in self.heartbeats.start_round(now):
                 state.outbox.put(events.SendDatagram(endpoint, payload))
         for part in self._timers:
@@ -172,16 +175,12 @@ class ControlPlane:
         Changes no state, so a signal handler may call it while another method runs.
         """
         own, current = self.state.own_id, self.state.map
-        if current is None:
+        if current is None or current.protocol < _BUSY_PROTOCOL:
             return []
-        payload = self._packet(gossip.Busy())
+        # The epoch is 0, so that no node tries to fetch the map from here.
+        payload = encode(gossip.Packet(current.cluster, own, 0, (gossip.Busy(),)))
         others = [member for node, member in current.members.items() if node != own]
         return [events.SendDatagram(member.endpoint, payload) for member in others]
-
-    def _packet(self, message: gossip.Message) -> bytes:
-        state = self.state
-        epoch = 0 if state.map is None else state.map.epoch
-        return encode(gossip.Packet(state.bootstrap.cluster, state.own_id, epoch, (message,)))
 
     def statistics(self) -> ControlStatistics:
         state = self.state

@@ -26,6 +26,8 @@ from cluster.requests import Answer, Done, new_request_id
 
 #: A member counts as busy for this long after a `Busy` message. It sends two per second.
 _BUSY_S = 3.0
+#: A longer time between two events is a pause of this process, in which it reads no datagrams.
+_PAUSE_S = 1.0
 
 
 class ControlState:
@@ -39,7 +41,7 @@ class ControlState:
         is_detached: the node was removed or reset, and ignores others until a CLUSTER MEET.
         has_contact: this node has got a CLUSTER MEET, or another node has contacted it.
         aliases: the nodes that were reached at endpoints which they do not announce.
-        busy_at: when members last sent `Busy`.
+        busy_at: when the last `Busy` of each member arrived, plus the pauses since then.
         is_unverified: the data directory may be an old copy, see `old_copies`.
         is_disputed: another process may have this node's id, see `duplicates`.
         is_ended: a `Restart` or `Stop` was issued; further input is ignored.
@@ -111,6 +113,12 @@ class ControlState:
         """The map, or None while this node must not serve keys."""
         return None if self.is_unverified or self.is_disputed or self.resets else self.map
 
+    def advance(self, now: float) -> None:
+        """Sets the time of the next event."""
+        if (pause_s := now - self.now - _PAUSE_S) > 0:
+            self.busy_at = {node: at + pause_s for node, at in self.busy_at.items()}
+        self.now = now
+
     def announce_metadata(self) -> None:
         """Gossips changed metadata; a TLS port only if all members can read it."""
         metadata = self.metadata
@@ -155,8 +163,10 @@ class ControlState:
         """Returns the members that are in a long script or command.
 
         They answer no gossip, so membership may report them as dead. They still serve afterwards.
+        Datagrams reach a node without a connection; keepalives reach one whose UDP is blocked.
         """
-        return tuple([node for node, at in self.busy_at.items() if self.now < at + _BUSY_S])
+        busy = {node for node, at in self.busy_at.items() if self.now < at + _BUSY_S}
+        return tuple(sorted(busy.union(self.data.busy_peers())))
 
     def is_deserted(self) -> bool:
         """Whether half of the members, or of the voters, are down.

@@ -90,5 +90,8 @@ class DataPort(Protocol):
     def unshared(self) -> tuple[str, ...]:
         """Returns "library" and "index" if this node has one that it must still add to the map."""
 
+    def busy_peers(self) -> tuple[NodeId, ...]:
+        """Returns the nodes that send keepalives during a long script or command."""
+
     def report(self) -> NodeReport:
         """Returns the current state of the partitions on this node."""

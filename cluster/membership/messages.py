@@ -1,6 +1,6 @@
 """The gossip messages. These structs are the wire format; see docs/protocols/gossip.md.
 
-Ping, IndirectPing, Ack, Nack, Heartbeat and Busy concern only sender and receiver. Claims (Alive,
+Ping, IndirectPing, Ack, Nack, Heartbeat and Busy go from one node to another. Claims (Alive,
 Suspect, Dead, Left, Removed) are statements about a node and spread by gossip. They may arrive
 late, twice or out of order. The Sync messages compare whole tables over the reliable link.
 """
@@ -58,7 +58,7 @@ class Heartbeat(Value, frozen=True, tag=12):
 
 
 class Busy(Value, frozen=True, tag=13):
-    """The sender is running, but answers nothing until a long command ends. SWIM ignores it."""
+    """The sender is running, but answers no gossip during a long command. SWIM ignores it."""
 
 
 class Alive(Value, frozen=True, tag=5):

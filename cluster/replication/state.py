@@ -10,6 +10,7 @@ from random import Random
 
 import attrs
 
+from cluster.identity import NodeId
 from cluster.metadata.commands import VoterReport
 from cluster.raft import Role
 from cluster.replication.group import Group
@@ -35,6 +36,8 @@ from storage.group_log import GroupLog
 #: A review compares all groups with the map. The pause between reviews is this time multiplied by
 #: the number of groups. A group takes about 15 us, so reviews use at most 5 % CPU.
 _REVIEW_PAUSE_S = 300e-6
+#: A peer counts as busy for this long after a keepalive.
+_BUSY_S = 3.0
 
 
 @attrs.frozen
@@ -253,6 +256,14 @@ class NodeState:
             return True
         heard_at = self.heard_at.get(peer or "", float("-inf"))
         return self.now - heard_at < self.options.election_timeout_s
+
+    def busy_peers(self) -> tuple[NodeId, ...]:
+        """Returns the connected nodes that send keepalives, as during a long script or command."""
+        return tuple([
+            NodeId(name)
+            for name, link in self.links.items()
+            if self.now - link.busy_at < _BUSY_S and self.is_alive(name)
+        ])  # fmt: skip
 
     def appended_ticks(self, group: Group) -> dict[str, int]:
         """Returns the newest tick that each node has appended, for a group led here.

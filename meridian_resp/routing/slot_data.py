@@ -64,6 +64,10 @@ class SlotData:
         records = {"library": numbered.libraries, "index": numbered.indexes}
         return tuple([noun for noun, record in records.items() if record.is_unshared])
 
+    def busy_peers(self) -> tuple[NodeId, ...]:
+        replicas = self._replicas()
+        return () if replicas is None else replicas.core.state.busy_peers()
+
     def require_one_database(self) -> None:
         """Checks that no keys would be inaccessible on a cluster node.
 

@@ -54,6 +54,7 @@ class SimulatedData:
         self.former_copies: list[SlotSet] = []
         self.reported = NodeReport()
         self.unshared_nouns: tuple[str, ...] = ()
+        self.busy: tuple[NodeId, ...] = ()
 
     def key_count(self) -> int:
         return sum(self.keys.values())
@@ -69,6 +70,9 @@ class SimulatedData:
 
     def unshared(self) -> tuple[str, ...]:
         return self.unshared_nouns
+
+    def busy_peers(self) -> tuple[NodeId, ...]:
+        return self.busy
 
     def report(self) -> NodeReport:
         return self.reported

@@ -407,6 +407,10 @@ def test_a_node_is_not_replaced_by_its_namesake_while_it_is_busy() -> None:
     world.world.occupy(busy, 600, [first, second])
     world.meet(world.world.add(world.options, metadata=NodeMetadata(name="db3")))
     world.run(60.0)
+    for _ in range(5):  # after a pause, timers run before the queued datagrams are read
+        for observer in world.responsive():
+            world.world.pause(observer, 4.0)
+        world.run(15.0)
     assert [m.state for m in map_of(first).members.values()] == [MemberState.ACTIVE] * 4
     world.world.crash(busy, "kept")
     world.run_until(lambda: old not in map_of(first).members, 200.0)

@@ -150,6 +150,14 @@ def test_a_node_that_any_member_knows_as_busy_is_not_lost(witness: int, count: i
     accept(world, asked, nodes)
 
 
+def test_keepalives_on_a_data_connection_show_that_a_node_is_not_lost() -> None:
+    """A cluster also works if a firewall drops its datagrams, and older builds send no `Busy`."""
+    world = with_keys(4)
+    nodes = lose(world, [world.machines[3]])
+    world.machines[1].data.busy = nodes
+    assert "is running, but busy" in world.refused(world.machines[0], r.ShowLoss(nodes))
+
+
 def test_the_loss_is_described_in_advance() -> None:
     world = with_keys(4)
     (node,) = lose(world, [world.machines[3]])
