@@ -525,6 +525,7 @@ class Replicator:
             state.heard_at[name] = heard_at + seconds
         for link in state.links.values():
             link.receiving_at += seconds
+            link.busy_at += seconds
         self._waits.delay(seconds)
 
     def finish(self, now: float, writes: Sequence[Write] = ()) -> TickResult:

@@ -224,3 +224,22 @@ async def test_a_failed_allocation_during_a_keepalive_ends_the_process(
         autojump_clock.jump(1)
         with pytest.raises(pytest.fail.Exception, match="the server ends: it is out of memory"):
             servers[1].serving.keep_alive()
+
+
+async def test_keepalives_mark_a_peer_as_busy_also_across_a_pause(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined(3) as servers:
+        await trio.sleep(1)
+        busy, observer = servers[1].serving, servers[2].serving
+        state = observer.replicas.core.state
+        assert not state.busy_peers()
+        autojump_clock.jump(0.5)
+        busy.keep_alive()
+        await trio.sleep(0.01)
+        assert state.busy_peers() == (busy.connections.own.node,)
+        autojump_clock.jump(10)
+        observer.commit()  # ends a long tick, before newer keepalives are read
+        assert state.busy_peers() == (busy.connections.own.node,)
+        await trio.sleep(4)
+        assert not state.busy_peers()
