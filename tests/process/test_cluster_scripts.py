@@ -53,6 +53,7 @@ def test_the_status_tells_a_busy_node_from_a_dead_one(tmp_path: Path) -> None:
             wait_until(lambda: troubles(2), 60, "membership gives up the killed node")
             text = troubles(2)
             assert f":{killed.gossip_port}) is dead" in text and "accept-loss" not in text
+            assert "check the disks" not in text
             assert b"accept-loss" not in asked.ask("MERIDIAN PLAN")
             busy.kill()
             wait_until(lambda: "accept-loss" in troubles(2), 30, "the majority is reported lost")

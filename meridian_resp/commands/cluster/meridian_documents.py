@@ -122,7 +122,7 @@ def unserved(port: ClusterPort) -> list[str]:
 
 
 def troubles(port: ClusterPort) -> Iterable[str]:
-    """Returns warnings for the operator, judging by membership alone."""
+    """Returns warnings for the operator, without asking other nodes for their reports."""
     cluster_map = port.map()
     if cluster_map is None:
         return [why_no_map(port)]
@@ -230,7 +230,8 @@ def _log_troubles(port: ClusterPort) -> Iterable[str]:
     status = port.metadata()
     # A map follower has no term. A former voter stays a learner that no leader contacts.
     is_leaderless = status.leader is None and status.term and status.role != "learner"
-    if is_leaderless and not _lost_majority(port):
+    has_busy_voter = not set(status.voters).isdisjoint(port.busy_members())
+    if is_leaderless and not has_busy_voter and not _lost_majority(port):
         yield (
             "this node knows no leader of the metadata log, so it can't change the map. If this "
             "lasts, check the disks of the voters and the connections between them"
