@@ -59,6 +59,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     has_own_writes: bool = False
 
 
+_named_decoder = msgspec.msgpack.Decoder(dict[str, bytes])
 _position_decoder: msgspec.msgpack.Decoder[Position | None] = msgspec.msgpack.Decoder(
     Position | None
 )
@@ -125,11 +126,7 @@ def decode_named(record: bytes | None) -> dict[str, bytes]:
     """Decodes a record of `encode_named`, if there is one. Raises CorruptionError."""
     if record is None:
         return {}
-    try:
-        return msgspec.msgpack.decode(_payload(record, 1), type=dict[str, bytes])
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        problem = f"the record of libraries or indexes is malformed: {error}"
-        raise CorruptionError("", None, problem) from None
+    return decode_struct(_named_decoder, _payload(record, 1), "the record of libraries or indexes")
 
 
 def encode_position(version: int, position: Position | None) -> bytes:
