@@ -174,13 +174,16 @@ class ControlPlane:
 
         Changes no state, so a signal handler may call it while another method runs.
         """
-        own, current = self.state.own_id, self.state.map
+        state, own, current = self.state, self.state.own_id, self.state.map
         if current is None or current.protocol < _BUSY_PROTOCOL:
             return []
         # The epoch is 0, so that no node tries to fetch the map from here.
         payload = encode(gossip.Packet(current.cluster, own, 0, (gossip.Busy(),)))
-        others = [member for node, member in current.members.items() if node != own]
-        return [events.SendDatagram(member.endpoint, payload) for member in others]
+        return [
+            events.SendDatagram(state.endpoint_of(node) or member.endpoint, payload)
+            for node, member in current.members.items()
+            if node != own
+        ]
 
     def statistics(self) -> ControlStatistics:
         state = self.state

@@ -24,7 +24,7 @@ from cluster.metadata.values import ClusterMap
 from cluster.options import ControlOptions
 from cluster.requests import Answer, Done, new_request_id
 
-#: A member counts as busy for this long after a `Busy` message. It sends two per second.
+#: A member counts as busy for this long after a `Busy` message. Two are sent per second.
 _BUSY_S = 3.0
 #: A longer time between two events is a pause of this process, in which it reads no datagrams.
 _PAUSE_S = 1.0

@@ -529,7 +529,7 @@ class Recovery:
 def _check_busy(
     lost: tuple[NodeId, ...], known: tuple[NodeId, ...], replies: list[NodeStateReply]
 ) -> str:
-    """Returns an error if this node or another one knows that a lost node is busy."""
+    """Returns an error if this node or another one reports a lost node as busy."""
     busy = set(known).union(*[reply.busy for reply in replies]).intersection(lost)
     if not busy:
         return ""

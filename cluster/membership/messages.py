@@ -58,7 +58,7 @@ class Heartbeat(Value, frozen=True, tag=12):
 
 
 class Busy(Value, frozen=True, tag=13):
-    """The sender is running, but answers no gossip during a long command. SWIM ignores it."""
+    """The sender is running, but answers no gossip during a long command. Refutes nothing."""
 
 
 class Alive(Value, frozen=True, tag=5):

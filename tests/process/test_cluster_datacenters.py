@@ -89,7 +89,9 @@ def test_switchover_and_failover(tmp_path: Path, capfd: pytest.CaptureFixture[st
         assert asked.ask("GET last") == b"again"
 
 
-def test_a_busy_home_is_not_lost_for_a_node_that_has_restarted(tmp_path: Path) -> None:
+def test_a_busy_home_is_not_lost_for_a_node_that_has_restarted(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     """A busy node accepts no connection. After a failover, it would acknowledge lost writes."""
     options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1")
     (tmp_path / "dc2").mkdir()
@@ -108,5 +110,6 @@ def test_a_busy_home_is_not_lost_for_a_node_that_has_restarted(tmp_path: Path) -
             asked.start()
             wait_until(lambda: b"is running, but busy" in asked.ask(loss), 60, "a refusal")
             assert ctl(asked, *failover) == 1
+            assert "is running, but busy" in capfd.readouterr().err
             home.kill()
         wait_until(lambda: ctl(asked, *failover) == 0, 60, "the failover is done", pause_s=1)

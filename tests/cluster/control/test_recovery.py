@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from cluster import requests as r
 from cluster.control_state import ControlState
-from cluster.identity import ClusterId, NodeId
+from cluster.events import EndpointChanged
+from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.journal.journal import newest_content
 from cluster.journal.records import RecordKind
 from cluster.metadata.commands import (
@@ -156,6 +157,18 @@ def test_keepalives_on_a_data_connection_show_that_a_node_is_not_lost() -> None:
     nodes = lose(world, [world.machines[3]])
     world.machines[1].data.busy = nodes
     assert "is running, but busy" in world.refused(world.machines[0], r.ShowLoss(nodes))
+
+
+def test_busy_is_sent_to_a_new_address_that_the_map_lacks() -> None:
+    world = with_keys(5)
+    busy, moved, *others = world.machines
+    lose(world, others)
+    endpoint = Endpoint("10.0.0.99", 7400)
+    world.network.ports[endpoint] = moved.port
+    moved.process.plane.handle(EndpointChanged(endpoint), world.world.local(moved))
+    world.run(5.0)
+    assert map_of(busy).members[moved.node].endpoint != endpoint
+    assert endpoint in [each.endpoint for each in busy.process.plane.busy_datagrams()]
 
 
 def test_the_loss_is_described_in_advance() -> None:

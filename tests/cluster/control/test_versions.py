@@ -42,6 +42,13 @@ def test_the_version_rises_with_the_last_member_and_downgrades_work_until_then()
     assert world.is_agreed() and first.map is not None
 
 
+def test_busy_is_sent_once_all_members_can_read_it() -> None:
+    world = formed_at_version_1()
+    for machine, count in zip(world.machines, (0, 0, 2), strict=True):
+        install(world, machine, 1, 20)
+        assert len(machine.process.plane.busy_datagrams()) == count
+
+
 def test_a_tls_port_is_gossiped_once_all_members_can_read_it() -> None:
     world = formed_at_version_1()
     first, second, third = world.machines
