@@ -14,6 +14,7 @@ from cluster.transport.options import TransportOptions
 
 #: Upper bound of the header and authentication tag of a datagram (docs/protocols/peer.md).
 SEAL_BYTES = 64
+DEFAULT_CLUSTER_NAME = "meridian"
 
 
 @frozen(kw_only=True)
@@ -140,7 +141,7 @@ class ClusterOptions:
     listening: Endpoint
     announced: Endpoint
     learns_address: bool = False
-    cluster_name: str = "meridian"
+    cluster_name: str = DEFAULT_CLUSTER_NAME
     secret: bytes = field(default=b"", repr=False)
     tls: TlsFiles | None = None
     metadata: NodeMetadata = field(factory=NodeMetadata)

@@ -13,6 +13,7 @@ import attrs
 
 from cluster.membership.node_metadata import ALL_ROLES, WEIGHT_MAX, WEIGHT_MIN, Role
 from cluster.metadata.values import REPLICAS_MAX
+from cluster.options import DEFAULT_CLUSTER_NAME
 from meridian_resp.config.choices import (
     AppendFsync,
     ConsistencyLevel,
@@ -375,7 +376,7 @@ class Parameters(StorageParameters):
         " of the seeds are among them.", change=Change.NEVER,
     )
     cluster_name: str = row(
-        "cluster-name", NameType("NAME"), "meridian", Section.CLUSTER,
+        "cluster-name", NameType("NAME"), DEFAULT_CLUSTER_NAME, Section.CLUSTER,
         "Nodes with different cluster names do not communicate.", change=Change.NEVER,
     )
     cluster_secret: bytes = row(

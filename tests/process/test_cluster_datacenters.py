@@ -1,5 +1,6 @@
 """Copies in a second datacenter with real processes: the example of docs/datacenters.md."""
 
+import shutil
 import threading
 from pathlib import Path
 
@@ -112,4 +113,40 @@ def test_a_busy_home_is_not_lost_for_a_node_that_has_restarted(
             assert ctl(asked, *failover) == 1
             assert "is running, but busy" in capfd.readouterr().err
             home.kill()
+        wait_until(lambda: ctl(asked, *failover) == 0, 60, "the failover is done", pause_s=1)
+
+
+def test_a_home_that_only_the_operator_can_reach_is_not_lost(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """Another secret cuts the nodes off from each other, also from `Busy` datagrams."""
+    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1")
+    options += "--cluster-name", "not-the-default"
+    (tmp_path / "dc2").mkdir()
+    with (
+        cluster_of(tmp_path, 1, options=options) as (home,),
+        cluster_of(tmp_path / "dc2", 1, options=(*options, "--datacenter", "dc2")) as (asked,),
+    ):
+        join(home, asked)
+        wait_settled(home, 0)
+        assert ctl(asked, "datacenter", "copies", "dc2", "1", "--wait") == 0
+        home_id = document(home)["node"]
+        asked.stop()
+        asked.options += "--cluster-secret", "another"
+        asked.start()
+        loss = f"MERIDIAN LOSS {home_id}"
+        wait_until(lambda: b"will be removed" in asked.ask(loss), 60, "the home looks dead")
+
+        failover = ("datacenter", "failover", "--accept-loss", "dc1", "--yes")
+        assert ctl(asked, *failover) == 1
+        assert f":{home.gossip_port} is running" in capfd.readouterr().err
+        with Wire(home.socket_path) as wire:
+            wire.send(request("EVAL", "while true do end", 0))
+            wait_until(lambda: home.ask("PING").startswith(b"-BUSY"), 60, "the script runs")
+            assert ctl(asked, "recover", "--yes", "--accept-loss", home_id[:6]) == 1
+            assert "may be busy or frozen" in capfd.readouterr().err
+            home.kill()
+
+        shutil.rmtree(home.directory)
+        home.start()  # another node at the same address
         wait_until(lambda: ctl(asked, *failover) == 0, 60, "the failover is done", pause_s=1)

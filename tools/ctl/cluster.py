@@ -7,11 +7,12 @@ also has fields that are unknown to this version of the tool.
 import argparse
 import json
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import msgspec
 from attrs import frozen
 
+from cluster.options import DEFAULT_CLUSTER_NAME
 from cluster.overview import Datacenter, Moves, PartitionState
 from tools.connection import Connection, ConnectionLost, ErrorReply
 from tools.ctl.general import connect
@@ -232,6 +233,14 @@ class Cluster:
             answer = self.connection.call("CONFIG", "GET", "auto-rebalance")
             return isinstance(answer, list) and answer[-1:] == [b"yes"]
         return chosen == "yes"
+
+    def name(self) -> str:
+        """Returns the option `cluster-name`, or its default if this user may not read it."""
+        with suppress(ErrorReply):
+            match self.connection.call("CONFIG", "GET", "cluster-name"):
+                case [_, bytes(name)]:
+                    return name.decode(errors="replace")
+        return DEFAULT_CLUSTER_NAME
 
     def map(self) -> ClusterMap:
         return self.document("MAP").shaped(ClusterMap)

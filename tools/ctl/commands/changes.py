@@ -16,6 +16,7 @@ from tools.ctl.cluster import (
 )
 from tools.ctl.commands import add_command, add_group
 from tools.ctl.output import Failure, Line, labels, plural, table
+from tools.ctl.probes import find_running
 from tools.ctl.progress import (
     Pace,
     drain_line,
@@ -307,6 +308,11 @@ def add_consent(command: argparse.ArgumentParser) -> None:
         metavar="SLOTS",
         help="in a failover to another datacenter: the slots that may lose all their keys",
     )
+    command.add_argument(
+        "--no-probe",
+        action="store_true",
+        help="with --accept-loss: do not check whether this machine can reach the lost nodes",
+    )
 
 
 def run_recover(options: argparse.Namespace) -> Iterator[Line]:
@@ -359,6 +365,8 @@ def accept_loss(
     yield Line(loss.shaped(Outcome).text, loss.data)
     if not epoch:
         return False
+    if not options.no_probe:
+        _require_stopped(cluster, nodes)
     if not options.yes:
         _confirm()
     empty = ("EMPTY", options.accept_empty) if options.accept_empty else ()
@@ -367,6 +375,18 @@ def accept_loss(
     if options.wait:
         wait_applied(cluster, document, Pace())
     return True
+
+
+def _require_stopped(cluster: Cluster, named: Sequence[str]) -> None:
+    """Raises `Failure` if a probe finds that one of the named nodes may be running."""
+    down = [node for node in cluster.nodes() if node.is_member and node.status != "alive"]
+    lost = [node for node in down if _is_named(node, named)]
+    if findings := find_running(lost, cluster.name()):
+        raise Failure(
+            f"nothing was changed. {' '.join(findings)} Writes that such a node acknowledges"
+            " would be lost. Stop it, end its script, or repair the network. To accept the loss"
+            " anyway, add --no-probe"
+        )
 
 
 def require_no_lost_slots(status: Status, unowned_before: int) -> None:

@@ -2,8 +2,10 @@
 
 import io
 import json
+import socket
 import sys
 
+import attrs
 import pytest
 from msgspec.structs import replace
 
@@ -34,6 +36,7 @@ from cluster.slots import SlotSet
 from tests.cluster.metadata.maps import first_map, node_id
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import ran
+from tools.ctl import probes
 
 
 def test_join_connects_to_all_given_nodes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -182,6 +185,30 @@ def test_nothing_is_accepted_before_it_was_shown(capsys: pytest.CaptureFixture[s
     code, lines, _ = ran(told, capsys, "recover", "--yes", "--accept-loss", LOST)
     assert (code, lines) == (0, ["10 keys are lost", "done (epoch 8)"])
     assert told.asked == [ShowLoss((LOST,)), AcceptLoss((LOST,), 7)]
+
+
+@pytest.mark.parametrize(
+    ("is_named", "options", "code"), [(True, [], 1), (True, ["--no-probe"], 0), (False, [], 0)]
+)
+def test_a_silent_port_of_a_lost_node_stops_the_recovery(
+    is_named: bool,
+    options: list[str],
+    code: int,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(probes, "TIMEOUT_S", 0.5)
+    told = fake_cluster(first_map(3), LOST, node_id(2))
+    told.answer = cluster().answer
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        endpoint = Endpoint(*frozen.getsockname())
+        told.views[1] = attrs.evolve(told.views[1], endpoint=endpoint)
+        named = LOST if is_named else node_id(2)
+        command = "recover", "--yes", *options, "--accept-loss", named
+        found, _, complaint = ran(told, capsys, *command)
+    assert found == code
+    assert (AcceptLoss((named,), 7) in told.asked) == (code == 0)
+    assert (f"{endpoint} accepts connections" in complaint) == (code == 1)
 
 
 def test_an_older_copy_is_accepted_for_one_node(capsys: pytest.CaptureFixture[str]) -> None:
