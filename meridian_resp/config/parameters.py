@@ -64,6 +64,8 @@ from meridian_resp.config.values import (
 
 _MEGABYTE = 1024 * 1024
 _REDIS_VALUE_BYTES_MAX = 512 * _MEGABYTE
+#: The longest result of INCRBY and HINCRBY, which do not check the limit of values.
+_COUNTER_BYTES_MAX = 20
 
 _NO_SAMPLES = "eviction uses neither samples nor access counters; see maxmemory-policy"
 _ALWAYS_LOGGED = "every write is logged; appendfsync says when the log is fsynced"
@@ -161,7 +163,7 @@ class Parameters(StorageParameters):
         maximum=_REDIS_VALUE_BYTES_MAX, redis_default=_REDIS_VALUE_BYTES_MAX,
     )
     value_size_max_bytes: int = memory(
-        "value-size-max-bytes", _MEGABYTE, 1, Section.LIMITS,
+        "value-size-max-bytes", _MEGABYTE, _COUNTER_BYTES_MAX, Section.LIMITS,
         "Largest string, and largest element of a collection. Commands that would create a"
         " larger one are refused. It does not limit the names of hash fields.",
         maximum=_REDIS_VALUE_BYTES_MAX, redis_default=_REDIS_VALUE_BYTES_MAX,

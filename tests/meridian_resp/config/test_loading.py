@@ -58,6 +58,14 @@ def test_options_override_the_file_which_overrides_defaults(conf: Path) -> None:
     assert str(settings.origin("hz")) == f"file ({conf} line 2)"
 
 
+def test_the_limit_of_values_leaves_room_for_any_counter() -> None:
+    """INCRBY does not check the limit, but RESTORE and replicas would refuse its result."""
+    longest = len(str(-(1 << 63)))
+    assert load(["--value-size-max-bytes", str(longest)]).value_size_max_bytes == longest
+    with pytest.raises(StartError, match="value-size-max-bytes"):
+        load(["--value-size-max-bytes", str(longest - 1)])
+
+
 def test_a_redis_conf_brings_redis_limits(conf: Path) -> None:
     assert load([str(conf)]).value_size_max_bytes == 512 << 20
     assert load([str(conf), "--value-size-max-bytes", "2mb"]).value_size_max_bytes == 2 << 20
