@@ -180,7 +180,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     ),
     KnownDifference(
         "blocked-on-several-keys",
-        "BLPOP, BRPOP, BLMPOP that wait for several keys",
+        "BLPOP, BRPOP, BLMPOP, BZPOPMIN, BZPOPMAX, BZMPOP that wait for several keys",
         "take from the key that got elements first",
         "look at the keys in their order again, as Redis does from 7.2 on: if several got "
         "elements in one transaction, the first in the command counts, and a key that has become "
