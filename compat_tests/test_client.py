@@ -252,6 +252,16 @@ def test_reply_off_skip_on(both: Both) -> None:
     both.do("GET", "key")
 
 
+@pytest.mark.parametrize(("mode", "has_reply"), [("OFF", True), ("SKIP", False)])
+def test_reset_while_replies_are_off(both: Both, mode: str, has_reply: bool) -> None:
+    for client in (both.redis, both.meridian):
+        client.send("CLIENT", "REPLY", mode)
+        client.send("RESET")
+        client.send("PING")
+        expected = [b"+RESET\r\n"] * has_reply + [b"+PONG\r\n"]
+        assert [client.read_reply() for _ in expected] == expected
+
+
 def test_pause_of_writes(both2: Both) -> None:
     """Paused writes wait until UNPAUSE and are answered then; reads go on."""
     other = both2.another()

@@ -267,7 +267,8 @@ def reset(context: Context, arguments: list[bytes]) -> Reply:
     session.consistency = ""
     session.is_readonly = session.is_no_touch = False
     session.watch_requests.clear()
-    session.reply_mode = ReplyMode.ON
+    if session.reply_mode is not ReplyMode.SKIP:  # as in Redis, SKIP applies to RESET too
+        session.reply_mode = ReplyMode.ON
     forget_user(session, context.settings)
     context.note_connection_change()
     context.server.change_state(session)
