@@ -7,7 +7,7 @@ are atomic, because the code does not await during a tick. The only await is at 
 loop.
 
 A tick ends after about `tick-time-max-us`. The next one begins with the remaining input, before
-epoll is called again. Sockets are closed only at the end of a tick, because their descriptors
+other clients are read. Sockets are closed only at the end of a tick, because their descriptors
 could be reused by new connections.
 
 If appending to the log fails, the keyspace undoes the tick, and all its replies become errors.
@@ -63,6 +63,9 @@ _ACCESSES_MAX: Final = 10_000
 _PAUSE_ALL_S: Final = 0.02
 #: An upper bound on the sockets that are not clients; see `TransportOptions.links_max`.
 _LINKS_MAX: Final = 10_000
+#: Links are read at least this often, unless a single tick takes longer. A round of all clients
+#: can take seconds, and a leader steps down if it reads no acknowledgement for that long.
+_LINKS_INTERVAL_S: Final = 0.04
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -118,6 +121,7 @@ class Reactor:
         self.received: deque[tuple[Session, bytes]] = deque()
         #: Maximum number of ready sockets in the next tick.
         self._events_max = EVENTS_MAX
+        self._links_due_s = 0.0
         #: The number of accesses at the last forced garbage collection.
         self._accesses_at_collection = 0
         self._is_draining = False
@@ -172,16 +176,8 @@ class Reactor:
         return bool(self.received or self._long_commands.has_work or self._turns.has_work)
 
     def take_ready(self) -> list[tuple[int, int]]:
-        """Returns ready sockets; no clients while input of the previous tick is left over."""
-        events = [] if self.received else self._io.poll(self._events_max)
-        if self._turns.pressure_s > _PAUSE_ALL_S and self._cluster is not None:
-            # With a pause after each tick, links could be read so late that leaderships are lost.
-            # Polling all sockets keeps the order in which epoll reports the clients.
-            is_link = self._cluster.is_link
-            ready = self._io.poll(len(self._sessions.by_number) + _LINKS_MAX)
-            events = [one for one in events if not is_link(one[0])]
-            events += [one for one in ready if is_link(one[0])]
-        return events
+        """Returns ready sockets; none while input of the previous tick is left over."""
+        return [] if self.received else self._io.poll(self._events_max)
 
     def begin_tick(self) -> None:
         """Sets the time at the start of the tick, and whether it may write."""
@@ -237,10 +233,38 @@ class Reactor:
             self._long_commands.complete_ended(turns)
         self.end_tick()
 
+    def _add_links(
+        self, cluster: ClusterServing, events: list[tuple[int, int]]
+    ) -> list[tuple[int, int]]:
+        """Returns the events, with all ready links added ahead of their turn.
+
+        Blocked clients are read first, or a forwarded push could serve one that has left.
+        """
+        by_number, is_link = self._sessions.by_number, cluster.is_link
+        # Polling all sockets keeps the order in which epoll reports the clients.
+        ready = self._io.poll(len(by_number) + _LINKS_MAX)
+        blocked = {
+            number: event
+            for number, event in ready
+            if number in by_number and by_number[number].is_blocked
+        }
+        self._receive(list(blocked.items()))
+        for _ in range(len(self.received)):
+            session, data = self.received.popleft()
+            if session.is_blocked:
+                self._turns.take(session, data)
+            else:
+                self.received.append((session, data))
+        clients = [one for one in events if not (is_link(one[0]) or one[0] in blocked)]
+        return clients + [one for one in ready if is_link(one[0])]
+
     def _serve_nodes(
         self, cluster: ClusterServing, events: list[tuple[int, int]]
     ) -> list[tuple[int, int]]:
         """Reads the links and runs forwarded requests; returns the events of other sockets."""
+        if self._turns.started_s >= self._links_due_s and not self._is_draining:
+            self._links_due_s = self._turns.started_s + _LINKS_INTERVAL_S
+            events = self._add_links(cluster, events)
         others = cluster.begin_tick(events)
         self._context.follow_clock(self._io.wall_ms())
         cluster.run_forwarded()
