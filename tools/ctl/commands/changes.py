@@ -379,8 +379,8 @@ def accept_loss(
 
 def _require_stopped(cluster: Cluster, named: Sequence[str]) -> None:
     """Raises `Failure` if a probe finds that one of the named nodes may be running."""
-    down = [node for node in cluster.nodes() if node.is_member and node.status != "alive"]
-    lost = [node for node in down if _is_named(node, named)]
+    nodes = cluster.nodes()
+    lost = [node for node in _down(nodes) if _is_named(node, named, nodes)]
     if findings := find_running(lost, cluster.name()):
         raise Failure(
             f"nothing was changed. {' '.join(findings)} Writes that such a node acknowledges"
@@ -408,8 +408,8 @@ def _warn_of_other_copies(nodes: Sequence[Node], named: Sequence[str]) -> Iterat
         ' have. See "Older copies of a data directory" in docs/cluster.md.',
         {},
     )
-    for node in nodes:
-        if node.is_member and node.status != "alive" and not _is_named(node, named):
+    for node in _down(nodes):
+        if not _is_named(node, named, nodes):
             yield Line(
                 f"! {node.name or node.node} at {node.endpoint} is down, but this command does not"
                 " name it. If it is restored too, name it in the same command.",
@@ -417,10 +417,16 @@ def _warn_of_other_copies(nodes: Sequence[Node], named: Sequence[str]) -> Iterat
             )
 
 
-def _is_named(node: Node, words: Sequence[str]) -> bool:
+def _down(nodes: Sequence[Node]) -> list[Node]:
+    return [node for node in nodes if node.is_member and node.status != "alive"]
+
+
+def _is_named(node: Node, words: Sequence[str], nodes: Sequence[Node]) -> bool:
+    """As on the server, the name of a member is never the beginning of an id."""
     digits = node.node.replace("-", "")
+    ids = set(words).difference(one.name for one in nodes if one.is_member)
     # An id in the format of Redis has padding after these digits.
-    prefixes = tuple(word.lower().replace("-", "")[: len(digits)] for word in words)
+    prefixes = tuple(word.lower().replace("-", "")[: len(digits)] for word in ids)
     return node.name in words or digits.startswith(prefixes)
 
 

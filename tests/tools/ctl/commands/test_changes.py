@@ -234,6 +234,17 @@ def test_down_members_that_may_be_older_copies_too_are_shown_before_the_question
     assert shown == ([] if 2 in named else [2])
 
 
+def test_a_name_is_not_taken_for_the_beginning_of_an_id(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    current = first_map(5)
+    named = replace(current.members[LOST], name=node_id(2)[:4])
+    current = replace(current, members={**current.members, LOST: named})
+    told = fake_cluster(current, LOST, node_id(2))
+    _, lines, _ = ran(told, capsys, "recover", "--accept-old-copy", named.name)
+    assert lines[-1].startswith(f"! {node_id(2)} ")
+
+
 def test_without_a_terminal_the_loss_is_only_shown(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
