@@ -160,6 +160,8 @@ class ClusterServing:
         self._monotonic = monotonic
         self._on_partitions_changed = on_partitions_changed
         self._check_at = 0.0
+        #: How long the last call of `run_forwarded` took.
+        self.forwarded_s = 0.0
         #: When the timer task requests the next tick.
         self._timer_at = math.inf
         self._timer = trio.CancelScope()
@@ -213,10 +215,12 @@ class ClusterServing:
         return others
 
     def run_forwarded(self) -> None:
+        self.forwarded_s = 0.0
         if self.execution.has_work:
             began_s = self._monotonic()
             self.execution.run()
-            self.late_replies.count_forwarded(self._monotonic() - began_s)
+            self.forwarded_s = self._monotonic() - began_s
+            self.late_replies.count_forwarded(self.forwarded_s)
 
     def _take(self, peer: Peer, message: TickMessage) -> None:
         if message.feed:

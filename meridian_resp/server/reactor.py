@@ -66,6 +66,8 @@ _LINKS_MAX: Final = 10_000
 #: Links are read at least this often, unless a single tick takes longer. A round of all clients
 #: can take seconds, and a leader steps down if it reads no acknowledgement for that long.
 _LINKS_INTERVAL_S: Final = 0.04
+#: A tick gives its own clients as much time as forwarded requests took, up to this limit.
+_LOCAL_SHARE_MAX_S: Final = 0.1
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -200,6 +202,7 @@ class Reactor:
             self._keyspace.slow_down()
         if self._cluster is not None:
             events = self._serve_nodes(self._cluster, events)
+            length_s = max(length_s, min(self._cluster.forwarded_s, _LOCAL_SHARE_MAX_S))
             deadline = monotonic() + length_s
         if self._keyspace.ready:  # left by a pause, refused writes or an undone tick
             self._dispatcher.serve_blocked()
@@ -233,44 +236,52 @@ class Reactor:
             self._long_commands.complete_ended(turns)
         self.end_tick()
 
-    def _add_links(
-        self, cluster: ClusterServing, events: list[tuple[int, int]]
-    ) -> list[tuple[int, int]]:
-        """Returns the events, with all ready links added ahead of their turn.
-
-        Blocked clients are read first, or a forwarded push could serve one that has left.
-        """
-        by_number, is_link = self._sessions.by_number, cluster.is_link
-        # Polling all sockets keeps the order in which epoll reports the clients.
-        ready = self._io.poll(len(by_number) + _LINKS_MAX)
-        blocked = {
-            number: event
-            for number, event in ready
-            if number in by_number and by_number[number].is_blocked
-        }
-        self._receive(list(blocked.items()))
-        for _ in range(len(self.received)):
-            session, data = self.received.popleft()
-            if session.is_blocked:
-                self._turns.take(session, data)
-            else:
-                self.received.append((session, data))
-        clients = [one for one in events if not (is_link(one[0]) or one[0] in blocked)]
-        return clients + [one for one in ready if is_link(one[0])]
-
     def _serve_nodes(
         self, cluster: ClusterServing, events: list[tuple[int, int]]
     ) -> list[tuple[int, int]]:
         """Reads the links and runs forwarded requests; returns the events of other sockets."""
+        ready = events
         if self._turns.started_s >= self._links_due_s and not self._is_draining:
             self._links_due_s = self._turns.started_s + _LINKS_INTERVAL_S
-            events = self._add_links(cluster, events)
+            ready, is_link = self._poll_all(), cluster.is_link
+            events = [one for one in events if not is_link(one[0])]
+            events += [one for one in ready if is_link(one[0])]
         others = cluster.begin_tick(events)
         self._context.follow_clock(self._io.wall_ms())
+        # A forwarded push must not serve a blocked client that has left.
+        has_requests = cluster.execution.has_work and not self._is_draining
+        if has_requests and (numbers := self._read_blocked(ready)):
+            numbers |= self._read_blocked(self._poll_all())  # the end may follow other input
+            others = [one for one in others if one[0] not in numbers]
         cluster.run_forwarded()
         if self._turns.run_queue:  # clients are read during a long script
             self._context.follow_clock(self._io.wall_ms())
         return others
+
+    def _poll_all(self) -> list[tuple[int, int]]:
+        """Unlike a partial poll, this keeps the order in which epoll reports the clients."""
+        return self._io.poll(len(self._sessions.by_number) + _LINKS_MAX)
+
+    def _read_blocked(self, ready: list[tuple[int, int]]) -> set[int]:
+        """Handles the input of blocked clients ahead of their turn; returns their descriptors."""
+        by_number, received = self._sessions.by_number, self.received
+        numbers = set()
+        for _ in range(len(received)):
+            session, data = received.popleft()
+            if session.is_blocked:
+                numbers.add(session.fd)
+                self._turns.take(session, data)
+            else:
+                received.append((session, data))
+        left_over = len(received)
+        for number, event in ready:
+            found = by_number.get(number)
+            if found is not None and found.is_blocked and not found.is_closing:
+                numbers.add(number)
+                self._receive([(number, event)])
+                if len(received) > left_over:
+                    self._turns.take(*received.pop())
+        return numbers
 
     def _follow_refusal(self) -> None:
         refusal = self._engine.refusal

@@ -1,11 +1,14 @@
-"""A node reads its links in time, however many clients wait with slow commands."""
+"""How a node divides its time between its links and many clients with slow commands."""
 
 from collections.abc import Callable
 
 import pytest
+import trio
 from trio.testing import MockClock
 
-from tests.harness.joined_servers import KEYS, JoinedServers
+from meridian_resp.routing.forward_execution import ProxySession
+from meridian_resp.session.context import Context
+from tests.harness.joined_servers import KEYS, Client, JoinedServers
 
 _COMMAND_S = 0.05
 
@@ -24,7 +27,6 @@ class Load:
         self._servers, self._clock, self._monkeypatch = servers, clock, monkeypatch
         self._count = 0
         self.actions: dict[int, Callable[[], object]] = {}
-        self.on_read: Callable[[], object] = list
         self.read_after: list[int] = []
         self.link = servers.connect(1)
 
@@ -44,7 +46,6 @@ class Load:
     def _read_link(self, number: int, events: int) -> None:
         self.link.socket.connection.recv(100)
         self.read_after.append(self._count)
-        self.on_read()
 
     def _echo(self, context: object, arguments: list[bytes]) -> bytes:
         self.actions.get(self._count, list)()
@@ -72,23 +73,75 @@ async def test_a_link_is_read_after_the_running_tick(
     assert max(delays) <= 2
 
 
-@pytest.mark.parametrize("ending", ["end", "reset"])
-@pytest.mark.parametrize("closed_after", [0, 5, 31, 40])
-async def test_a_link_does_not_overtake_the_close_of_a_blocked_client(
-    servers: JoinedServers, load: Load, autojump_clock: MockClock, ending: str, closed_after: int
+async def test_slow_forwarded_requests_leave_local_clients_their_share(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An element that another node pushes would be popped for the client that has left."""
+    is_local: list[bool] = []
+
+    def get(context: Context, arguments: list[bytes]) -> bytes:
+        is_local.append(not isinstance(context.session, ProxySession))
+        autojump_clock.jump(0.01)
+        return b"+x\r\n"
+
+    runnable = servers[1].node.dispatcher.find([b"GET"])
+    local = [servers.connect(1) for _ in range(30)]
+    forwarded = [servers.connect(2) for _ in range(100)]
+    await servers.settle()
+    monkeypatch.setattr(runnable, "handler", get)
+    for client in forwarded:
+        client.send(f"GET {KEYS[1]}")
+    while not is_local:
+        await trio.lowlevel.checkpoint()
+    for client in local:
+        client.send(f"GET {KEYS[1]}")
+    for client in (*local, *forwarded):
+        assert await client.read() == "x"
+    assert sum(is_local[:60]) >= 20
+
+
+async def blocked_worker(servers: JoinedServers) -> Client:
     worker = servers.connect(1)
     worker.send(f"BLPOP {KEYS[1]} 0")
     await servers.settle()
-    (session,) = [one for one in servers[1].node.sessions() if one.is_blocked]
-    could_pop: list[bool] = []
-    load.on_read = lambda: could_pop.append(not session.is_closing)
+    return worker
+
+
+@pytest.mark.parametrize("ending", ["end", "reset"])
+@pytest.mark.parametrize("last_input", [b"", b"PING\r\n", b"*1\r\n"])
+async def test_a_forwarded_push_does_not_serve_a_client_that_has_left_before_the_same_tick(
+    servers: JoinedServers,
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    ending: str,
+    last_input: bytes,
+) -> None:
+    worker, producer = await blocked_worker(servers), servers.connect(2)
+    await servers.ask(1, "PING")
+
+    def leave_when_the_push_arrives() -> None:
+        monkeypatch.undo()
+        worker.socket.send(last_input)
+        getattr(worker.socket, ending)()
+        servers[1].io.wake()
+
+    monkeypatch.setattr(servers[1].io, "wake", leave_when_the_push_arrives)
+    producer.send(f"RPUSH {KEYS[1]} job")
+    assert await producer.read() == 1
+    assert await producer.ask(f"LLEN {KEYS[1]}") == 1
+
+
+@pytest.mark.parametrize("ending", ["end", "reset"])
+@pytest.mark.parametrize("closed_after", [0, 5, 31, 40])
+async def test_a_forwarded_push_does_not_overtake_a_close_that_waits_behind_slow_clients(
+    servers: JoinedServers, load: Load, autojump_clock: MockClock, ending: str, closed_after: int
+) -> None:
+    worker, producer = await blocked_worker(servers), servers.connect(2)
 
     def leave() -> None:
         getattr(worker.socket, ending)()
-        load.link.send("push")
+        producer.send(f"RPUSH {KEYS[1]} job")
 
     load.actions[closed_after] = leave
     await load.run(100, 1)
-    assert could_pop == [False]
+    assert await producer.read() == 1
+    assert await producer.ask(f"LLEN {KEYS[1]}") == 1
