@@ -336,6 +336,8 @@ class ClusterServing:
         has_ended = self.forwarding.end_wait(session, refusal)
         for cancel in own.requests[count:]:
             self.execution.cancel(own, cancel)
+        if own in self.execution.received:  # the request may not have started yet
+            self.execution.receive(own, own.requests[count:])
         return has_ended
 
     def keep_alive(self) -> None:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from meridian_resp.errors import append_failed
+from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
 from meridian_resp.protocol.replies import error
 from meridian_resp.server.io import (
     EVENTS_MAX,
@@ -66,8 +67,8 @@ _LINKS_MAX: Final = 10_000
 #: Links are read at least this often, unless a single tick takes longer. A round of all clients
 #: can take seconds, and a leader steps down if it reads no acknowledgement for that long.
 _LINKS_INTERVAL_S: Final = 0.04
-#: A tick gives its own clients as much time as forwarded requests took, up to this limit.
-_LOCAL_SHARE_MAX_S: Final = 0.1
+#: Local clients get as much extra time in a tick as forwarded requests took, up to this limit.
+_EXTRA_TIME_MAX_S: Final = 0.1
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -202,7 +203,6 @@ class Reactor:
             self._keyspace.slow_down()
         if self._cluster is not None:
             events = self._serve_nodes(self._cluster, events)
-            length_s = max(length_s, min(self._cluster.forwarded_s, _LOCAL_SHARE_MAX_S))
             deadline = monotonic() + length_s
         if self._keyspace.ready:  # left by a pause, refused writes or an undone tick
             self._dispatcher.serve_blocked()
@@ -210,7 +210,7 @@ class Reactor:
             turns.release_parked(started)
         for _ in range(len(turns.run_queue)):
             turns.run_next()
-            if monotonic() > deadline:
+            if monotonic() > deadline and not self._has_extra_time(deadline):
                 # Commands left over from earlier ticks have used up the time. New input gets the
                 # same amount of time, so that it is not starved.
                 deadline = monotonic() + length_s
@@ -222,7 +222,7 @@ class Reactor:
         while received:
             session, data = received.popleft()
             take(session, data)
-            if monotonic() > deadline:
+            if monotonic() > deadline and not self._has_extra_time(deadline):
                 break
         if turns.soon:
             soon, turns.soon = turns.soon, []
@@ -235,6 +235,12 @@ class Reactor:
         if self._long_commands.ended:
             self._long_commands.complete_ended(turns)
         self.end_tick()
+
+    def _has_extra_time(self, deadline: float) -> bool:
+        """Returns whether local clients may go on, because forwarded requests took as long."""
+        if self._cluster is None or self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX:
+            return False
+        return self._io.monotonic() < deadline + min(self._cluster.forwarded_s, _EXTRA_TIME_MAX_S)
 
     def _serve_nodes(
         self, cluster: ClusterServing, events: list[tuple[int, int]]
@@ -263,7 +269,7 @@ class Reactor:
         return self._io.poll(len(self._sessions.by_number) + _LINKS_MAX)
 
     def _read_blocked(self, ready: list[tuple[int, int]]) -> set[int]:
-        """Handles the input of blocked clients ahead of their turn; returns their descriptors."""
+        """Reads blocked clients ahead of their turn; returns their descriptors."""
         by_number, received = self._sessions.by_number, self.received
         numbers = set()
         for _ in range(len(received)):
@@ -279,8 +285,13 @@ class Reactor:
             if found is not None and found.is_blocked and not found.is_closing:
                 numbers.add(number)
                 self._receive([(number, event)])
-                if len(received) > left_over:
-                    self._turns.take(*received.pop())
+                if len(received) == left_over:
+                    continue
+                if data := received.pop()[1]:  # parsing it for all clients could take seconds
+                    found.unparsed += data
+                    self._output.update_interest(found)
+                else:
+                    self._turns.end_of_stream(found)
         return numbers
 
     def _follow_refusal(self) -> None:

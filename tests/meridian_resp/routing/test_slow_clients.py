@@ -1,11 +1,13 @@
 """How a node divides its time between its links and many clients with slow commands."""
 
+from collections import Counter
 from collections.abc import Callable
 
 import pytest
 import trio
 from trio.testing import MockClock
 
+from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.session.context import Context
 from tests.harness.joined_servers import KEYS, Client, JoinedServers
@@ -145,3 +147,74 @@ async def test_a_forwarded_push_does_not_overtake_a_close_that_waits_behind_slow
     await load.run(100, 1)
     assert await producer.read() == 1
     assert await producer.ask(f"LLEN {KEYS[1]}") == 1
+
+
+async def test_input_behind_a_blocking_command_is_not_parsed_ahead_of_its_turn(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With thousands of blocked clients, that would keep one tick from ending for seconds."""
+    workers = [await blocked_worker(servers) for _ in range(10)]
+    server, producer = servers[1], servers.connect(2)
+
+    def send_when_the_request_arrives() -> None:
+        monkeypatch.undo()
+        for worker in workers:
+            worker.send("ECHO a", "ECHO b")
+        server.io.wake()
+
+    monkeypatch.setattr(server.io, "wake", send_when_the_request_arrives)
+    assert await producer.ask(f"LLEN {KEYS[1]}") == 0
+    assert not any(session.backlog for session in server.node.sessions())
+    await producer.ask(f"RPUSH {KEYS[1]}" + " job" * len(workers))
+    for worker in workers:
+        assert await worker.replies(3) == [[KEYS[1], "job"], "a", "b"]
+
+
+async def test_a_pop_that_is_queued_on_its_own_node_ends_with_its_client(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, worker, producer = servers[1], servers.connect(1), servers.connect(1)
+    await servers.settle()
+    partition, end_tick = server.serving.replicas.served[1], server.node.reactor.end_tick
+
+    def leave_after_the_tick() -> None:
+        monkeypatch.undo()
+        end_tick()
+        assert server.serving.connections.own.requests
+        worker.socket.end()
+        producer.send(f"RPUSH {KEYS[1]} job")
+        monkeypatch.setattr(server.io, "poll", lambda *_: sorted(poll()))  # the worker is first
+
+    poll = server.io.poll
+    monkeypatch.setattr(partition, "is_full", True)
+    monkeypatch.setattr(server.node.reactor, "end_tick", leave_after_the_tick)
+    worker.send(f"BLPOP {KEYS[1]} 0")
+    assert await producer.read() == 1
+    assert await producer.ask(f"LLEN {KEYS[1]}") == 1
+
+
+async def test_the_share_of_local_clients_ends_when_the_tick_is_full(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, ticks = servers[1], Counter[int]()
+
+    def get(context: Context, arguments: list[bytes]) -> bytes:
+        autojump_clock.jump(0.1)
+        for client in local:
+            client.send("ECHO x")
+        return b"+x\r\n"
+
+    def write_much(context: Context, arguments: list[bytes]) -> bytes:
+        autojump_clock.jump(0.005)
+        context.keyspace.state.long_bytes += TICK_BATCH_BYTES_MAX + 1
+        ticks[context.ticks] += 1
+        return b"+x\r\n"
+
+    local = [servers.connect(1) for _ in range(10)]
+    await servers.settle()
+    monkeypatch.setattr(server.node.dispatcher.find([b"GET"]), "handler", get)
+    monkeypatch.setattr(server.node.dispatcher.find([b"ECHO"]), "handler", write_much)
+    await servers.connect(2).pipeline(*[f"GET {KEYS[1]}"] * 2)
+    for client in local:
+        await client.replies(2)
+    assert max(ticks.values()) <= 2
