@@ -2,6 +2,8 @@
 
 import shutil
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -90,19 +92,28 @@ def test_switchover_and_failover(tmp_path: Path, capfd: pytest.CaptureFixture[st
         assert asked.ask("GET last") == b"again"
 
 
+@contextmanager
+def home_and_remote(
+    tmp_path: Path, *extra: str
+) -> Iterator[tuple[ClusterProcess, ClusterProcess]]:
+    """Runs one node at home, and one in dc2 that has a copy of each partition."""
+    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1", *extra)
+    (tmp_path / "dc2").mkdir()
+    with (
+        cluster_of(tmp_path, 1, options=options) as (home,),
+        cluster_of(tmp_path / "dc2", 1, options=(*options, "--datacenter", "dc2")) as (remote,),
+    ):
+        join(home, remote)
+        wait_settled(home, 0)
+        assert ctl(remote, "datacenter", "copies", "dc2", "1", "--wait") == 0
+        yield home, remote
+
+
 def test_a_busy_home_is_not_lost_for_a_node_that_has_restarted(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """A busy node accepts no connection. After a failover, it would acknowledge lost writes."""
-    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1")
-    (tmp_path / "dc2").mkdir()
-    with (
-        cluster_of(tmp_path, 1, options=options) as (home,),
-        cluster_of(tmp_path / "dc2", 1, options=(*options, "--datacenter", "dc2")) as (asked,),
-    ):
-        join(home, asked)
-        wait_settled(home, 0)
-        assert ctl(asked, "datacenter", "copies", "dc2", "1", "--wait") == 0
+    with home_and_remote(tmp_path) as (home, asked):
         loss = f"MERIDIAN LOSS {home.ask('CLUSTER MYID').split()[-1].decode()}"
         failover = ("datacenter", "failover", "--accept-loss", "dc1", "--yes")
         with Wire(home.socket_path) as wire:
@@ -120,16 +131,7 @@ def test_a_home_that_only_the_operator_can_reach_is_not_lost(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Another secret cuts the nodes off from each other, also from `Busy` datagrams."""
-    options = (*OPTIONS, "--cluster-node-timeout", "3000", "--cluster-replicas", "1")
-    options += "--cluster-name", "not-the-default"
-    (tmp_path / "dc2").mkdir()
-    with (
-        cluster_of(tmp_path, 1, options=options) as (home,),
-        cluster_of(tmp_path / "dc2", 1, options=(*options, "--datacenter", "dc2")) as (asked,),
-    ):
-        join(home, asked)
-        wait_settled(home, 0)
-        assert ctl(asked, "datacenter", "copies", "dc2", "1", "--wait") == 0
+    with home_and_remote(tmp_path, "--cluster-name", "not-the-default") as (home, asked):
         home_id = document(home)["node"]
         asked.stop()
         asked.options += "--cluster-secret", "another"
