@@ -68,6 +68,7 @@ _LINKS_MAX: Final = 10_000
 #: can take seconds, and a leader steps down if it reads no acknowledgement for that long.
 _LINKS_INTERVAL_S: Final = 0.04
 #: Local clients get as much extra time in a tick as forwarded requests took, up to this limit.
+#: Commands left over from earlier ticks get it once, and new input gets it again.
 _EXTRA_TIME_MAX_S: Final = 0.1
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
@@ -237,7 +238,7 @@ class Reactor:
         self.end_tick()
 
     def _has_extra_time(self, deadline: float) -> bool:
-        """Returns whether local clients may go on, because forwarded requests took as long."""
+        """Returns whether local clients may run past the deadline; see `_EXTRA_TIME_MAX_S`."""
         if self._cluster is None or self._keyspace.state.long_bytes > TICK_BATCH_BYTES_MAX:
             return False
         return self._io.monotonic() < deadline + min(self._cluster.forwarded_s, _EXTRA_TIME_MAX_S)
@@ -265,7 +266,7 @@ class Reactor:
         return others
 
     def _poll_all(self) -> list[tuple[int, int]]:
-        """Unlike a partial poll, this keeps the order in which epoll reports the clients."""
+        """Returns all ready sockets. A partial poll would change the order of the clients."""
         return self._io.poll(len(self._sessions.by_number) + _LINKS_MAX)
 
     def _read_blocked(self, ready: list[tuple[int, int]]) -> set[int]:

@@ -49,7 +49,7 @@ def find_running(nodes: Sequence[Node], cluster_name: str) -> list[str]:
 
 
 async def _probe(node: Node, cluster_name: str) -> str:
-    """Returns an empty text if the address has no process, or another one."""
+    """Returns an empty string if the probe finds no sign of the node."""
     endpoint, subject = parse_endpoint(node.endpoint, 0), node.name or node.node
     try:
         with trio.fail_after(TIMEOUT_S):

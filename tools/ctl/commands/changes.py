@@ -422,7 +422,7 @@ def _down(nodes: Sequence[Node]) -> list[Node]:
 
 
 def _is_named(node: Node, words: Sequence[str], nodes: Sequence[Node]) -> bool:
-    """As on the server, the name of a member is never the beginning of an id."""
+    """As on the server, a word that is a member's name is not matched as an id prefix."""
     digits = node.node.replace("-", "")
     ids = set(words).difference(one.name for one in nodes if one.is_member)
     # An id in the format of Redis has padding after these digits.
