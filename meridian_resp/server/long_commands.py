@@ -187,7 +187,8 @@ class LongCommands:
         An early end is recorded in the session, so that it cancels nothing later.
         """
         has_next = session.backlog_at < len(session.backlog)
-        if not ((session.is_waiting or session.is_parked) and session.loads and has_next):
+        is_delayed = session.is_waiting or session.is_parked or session.is_queued_to_run
+        if not (is_delayed and session.loads and has_next):
             return False
         # A slow tick may have kept the server from seeing the end sooner.
         is_first_look = self._context.ticks <= session.loading_since_tick + 1
@@ -209,10 +210,23 @@ class LongCommands:
     @property
     def has_work(self) -> bool:
         """Whether the next tick must run a slice or send a reply."""
-        for _, work in self.slices or ():
+        return bool(self.ended or (self.slices and self._has_slice()))
+
+    @property
+    def may_catch_up(self) -> bool:
+        """Whether a tick that starts no commands should run slices.
+
+        Not while a finished job holds locks. Its command needs a turn to release them, and the
+        waiting writers would cancel the job as stalled.
+        """
+        jobs = self._context.keyspace.jobs.by_name.values()
+        return self._has_slice() and not any(job.locks and job.is_done for job in jobs)
+
+    def _has_slice(self) -> bool:
+        for _, work in self.slices:
             if isinstance(work, Slices) or work.job is None or not work.job.must_wait:
                 return True
-        return bool(self.ended)
+        return False
 
     def fail_tick(self, refusal: bytes) -> None:
         """Ends the commands in slices, which may have read changes that are now undone."""

@@ -3,18 +3,22 @@
 A tick reads each ready socket once, then parses and executes the commands, client by client
 (`turns.py`). At the end of the tick, all changes are appended to the log at once, and the replies
 of each client are sent at once. So the commands of a tick share the cost of system calls. Commands
-are atomic, because the code does not await during a tick. The only await is at the top of the
-loop.
+are atomic, because the code does not await during a tick.
 
 A tick ends after about `tick-time-max-us`. The next one begins with the remaining input, before
 other clients are read. Sockets are closed only at the end of a tick, because their descriptors
 could be reused by new connections.
+
+A tick runs one slice of each long command, and reads each link once. If slow commands make the
+ticks long, both would starve. So such ticks are followed by *catch-up ticks*, which start no
+commands.
 
 If appending to the log fails, the keyspace undoes the tick, and all its replies become errors.
 """
 
 import gc
 import logging
+import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -68,8 +72,11 @@ _LINKS_MAX: Final = 10_000
 #: can take seconds, and a leader steps down if it reads no acknowledgement for that long.
 _LINKS_INTERVAL_S: Final = 0.04
 #: Local clients get as much extra time in a tick as forwarded requests took, up to this limit.
-#: Commands left over from earlier ticks get it once, and new input gets it again.
+#: Commands left over from earlier ticks get it once, and new input gets it again. It also limits
+#: the catch-up ticks after a slow tick.
 _EXTRA_TIME_MAX_S: Final = 0.1
+#: A tick is slow if its commands take longer than this, not counting slices.
+_SLOW_COMMANDS_S: Final = 0.01
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -126,6 +133,10 @@ class Reactor:
         #: Maximum number of ready sockets in the next tick.
         self._events_max = EVENTS_MAX
         self._links_due_s = 0.0
+        #: How long the commands of the last tick took.
+        self._commands_s = 0.0
+        #: When the catch-up after the last slow tick ended.
+        self._caught_up_s = -math.inf
         #: The number of accesses at the last forced garbage collection.
         self._accesses_at_collection = 0
         self._is_draining = False
@@ -172,6 +183,8 @@ class Reactor:
                     is_busy = True
                     if now_s >= beats.due_s:
                         beats.beat(now_s)
+                    if self._commands_s > _SLOW_COMMANDS_S:
+                        await self._catch_up()
                     break
 
     @property
@@ -197,6 +210,7 @@ class Reactor:
         started = turns.started_s = monotonic()
         length_s = self._settings.tick_time_max_us / 1e6
         deadline = started + length_s
+        commands_began_s = started
         self._context.begin_tick(self._io.wall_ms())
         self._follow_refusal()
         turns.pressure_s = self._engine.delay_s()
@@ -204,7 +218,8 @@ class Reactor:
             self._keyspace.slow_down()
         if self._cluster is not None:
             events = self._serve_nodes(self._cluster, events)
-            deadline = monotonic() + length_s
+            now_s = monotonic()
+            deadline, commands_began_s = now_s + length_s, now_s - self._cluster.forwarded_s
         if self._keyspace.ready:  # left by a pause, refused writes or an undone tick
             self._dispatcher.serve_blocked()
         if turns.parked:
@@ -229,6 +244,7 @@ class Reactor:
             soon, turns.soon = turns.soon, []
             for work in soon:
                 work()
+        self._commands_s = monotonic() - commands_began_s
         if self._long_commands.slices:
             self._long_commands.step(turns, lambda: monotonic() > deadline)
         if self._keyspace.ready:
@@ -418,6 +434,48 @@ class Reactor:
         self.received.append((session, data))
         session.may_read_ahead = True
         self._output.update_interest(session)
+
+    # --- catching up after slow commands ---
+
+    async def _catch_up(self) -> None:
+        """Runs catch-up ticks until slices and links have had as much time as slow commands.
+
+        The time since the previous slow tick counts towards that, so a single slow command causes
+        no catch-up ticks.
+        """
+        monotonic = self._io.monotonic
+        now_s = monotonic()
+        owed_s = 2 * self._commands_s - (now_s - self._caught_up_s)
+        until_s = now_s + min(owed_s, _EXTRA_TIME_MAX_S)
+        self._commands_s = 0.0
+        while monotonic() < until_s and not self._engine.delay_s() and self._catch_up_tick():
+            await trio.lowlevel.checkpoint()
+        self._caught_up_s = monotonic()
+
+    def _catch_up_tick(self) -> bool:
+        """Serves links and runs slices; returns False if there was nothing to do."""
+        cluster, long_commands = self._cluster, self._long_commands
+        ready = self._poll_all()
+        has_links = cluster is not None and any(cluster.is_link(number) for number, _ in ready)
+        if not (has_links or long_commands.may_catch_up):
+            return False
+        self.begin_tick()
+        if cluster is not None:
+            ready = cluster.begin_tick(ready)
+            self._links_due_s = 0.0  # the next tick must read all blocked clients first
+            self._context.follow_clock(self._io.wall_ms())
+        # A load must not end with a pop for a client that has left.
+        self._read_blocked(ready)
+        for number, event in ready:
+            found = self._sessions.by_number.get(number)
+            if found is not None and found.loads and found.backlog and not found.is_blocked:
+                self._receive([(number, event)])
+        if long_commands.may_catch_up:
+            long_commands.step(self._turns, self._turns.is_late)
+        self.end_tick()
+        if self._keyspace.ready:
+            self._output.request_tick()
+        return True
 
     # --- the end of a tick ---
 

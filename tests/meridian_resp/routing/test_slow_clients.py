@@ -75,6 +75,16 @@ async def test_a_link_is_read_after_the_running_tick(
     assert max(delays) <= 2
 
 
+async def test_a_link_with_much_input_is_read_many_times_between_slow_commands(
+    load: Load, autojump_clock: MockClock
+) -> None:
+    """One read per command would limit replication to a few megabytes per second."""
+    load.actions[5] = lambda: load.link.send("x" * 2000)
+    await load.run(30, 1)
+    assert len(load.read_after) > 20
+    assert max(load.read_after) <= 7
+
+
 async def test_slow_forwarded_requests_leave_local_clients_their_share(
     servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
