@@ -114,8 +114,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
     KnownDifference(
         "encoding",
         "OBJECT ENCODING, OBJECT REFCOUNT, DEBUG OBJECT",
-        "int, embstr or raw, and shared or not, depending on the key's history",
-        "the same, by the value alone",
+        "int, embstr or raw, and shared or not, depending on the key's history. A new limit for "
+        "listpacks applies to a collection when it is next written",
+        "the same, by the value alone. A new limit applies to all collections at once",
         "The history of a value is not stored on disk.",
     ),
     KnownDifference(
