@@ -35,6 +35,8 @@ UINT64_MAX: Final = 2**64 - 1
 SCAN_COUNT: Final = 10
 #: Keys in one piece of KEYS' reply.
 _PIECE_KEYS: Final = 2000
+#: After this many interrupted attempts, KEYS runs without pauses, so that it ends.
+_KEYS_ATTEMPTS_MAX: Final = 3
 FLUSH_ARGUMENT: Final = Argument(
     "async", "oneof", optional=True,
     arguments=(word("async", since="4.0.0"), word("sync", since="6.2.0")),
@@ -182,7 +184,21 @@ def keys(context: Context, arguments: list[bytes]) -> Outcome:
     """KEYS pattern."""
     pattern = arguments[1]
     matches = None if pattern == b"*" else matcher(pattern)
-    return Slices(_collect_keys(context.database, matches))
+    return Slices(_list_keys(context.database, matches))
+
+
+def _list_keys(database: Database, matches: Matcher | None) -> Steps[Reply]:
+    """Starts again if the database gets other records; see `_continue`."""
+    for _ in range(_KEYS_ATTEMPTS_MAX):
+        keyspace_id, steps = database.keyspace_id, _collect_keys(database, matches)
+        while database.keyspace_id == keyspace_id:
+            try:
+                next(steps)
+            except StopIteration as stop:
+                reply: Reply = stop.value
+                return reply
+            yield
+    return finish(_collect_keys(database, matches))
 
 
 def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None, None, Reply]:

@@ -1,6 +1,7 @@
 """Tests of walks and whole databases as commands. Expected replies come from redis-server 7.0."""
 
 import itertools
+from collections.abc import Container
 from typing import Any
 
 import hiredis
@@ -290,6 +291,25 @@ def test_swapdb(runner: CommandRunner) -> None:
     assert parsed(runner.run("KEYS *")) == [b"other"]
     assert CommandRunner(runner.store).run("DBSIZE") == ONE
     assert runner.run("SWAPDB 1 1") == OK
+
+
+@pytest.mark.parametrize("tag", ["{tag}", ""])
+@pytest.mark.parametrize("swaps_after", [[1], [3], [2, 4], range(1000)], ids=str)
+def test_keys_returns_each_key_once_although_the_databases_are_swapped(
+    tag: str, swaps_after: Container[int]
+) -> None:
+    runner, names = CommandRunner(), [f"{tag}k{number}" for number in range(2000)]
+    for _ in range(2):
+        runner.run(f"MSET {' 1 '.join(names)} 1")
+        runner.run("SWAPDB 0 1")
+    outcome = runner.commands.by_name["keys"].handler(runner, [b"KEYS", b"*"])
+    assert isinstance(outcome, Slices)
+    with pytest.raises(StopIteration) as stop:
+        for count in range(1, 1000):
+            next(outcome.steps)
+            if count in swaps_after:
+                runner.run("SWAPDB 0 1")
+    assert sorted(parsed(encode(stop.value.value, 2))) == sorted(map(str.encode, names))
 
 
 @pytest.mark.parametrize(
