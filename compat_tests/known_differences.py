@@ -92,7 +92,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "memory",
         "MEMORY USAGE, MEMORY STATS, MEMORY DOCTOR, MEMORY MALLOC-STATS, INFO memory",
         "bytes of jemalloc",
-        "estimates of the bytes a key takes in memory",
+        "estimates of the bytes a key takes in memory. MEMORY STATS lacks fields such as "
+        "`startup.allocated`, `clients.normal` and those of the allocator. Its `lua.caches`, "
+        "`functions.caches`, `clients.slaves` and `cluster.links` are always 0",
         "Meridian uses another allocator and other representations of values.",
     ),
     KnownDifference(
