@@ -216,11 +216,13 @@ class LongCommands:
     def may_catch_up(self) -> bool:
         """Whether a tick that starts no commands should run slices.
 
-        Not while a finished job holds locks. Its command needs a turn to release them, and the
-        waiting writers would cancel the job as stalled.
+        It should not while a finished job holds locks or an error, because its command needs a
+        turn first. Waiting writers would cancel the job as stalled, and a blocked command would
+        repeat it.
         """
         jobs = self._context.keyspace.jobs.by_name.values()
-        return self._has_slice() and not any(job.locks and job.is_done for job in jobs)
+        needs_turn = any(job.is_done and (job.locks or job.failure) for job in jobs)
+        return self._has_slice() and not needs_turn
 
     def _has_slice(self) -> bool:
         for _, work in self.slices:

@@ -72,11 +72,15 @@ _LINKS_MAX: Final = 10_000
 #: can take seconds, and a leader steps down if it reads no acknowledgement for that long.
 _LINKS_INTERVAL_S: Final = 0.04
 #: Local clients get as much extra time in a tick as forwarded requests took, up to this limit.
-#: Commands left over from earlier ticks get it once, and new input gets it again. It also limits
-#: the catch-up ticks after a slow tick.
+#: Commands left over from earlier ticks get it once, and new input gets it again.
 _EXTRA_TIME_MAX_S: Final = 0.1
 #: A tick is slow if its commands take longer than this, not counting slices.
 _SLOW_COMMANDS_S: Final = 0.01
+#: Longest time of the catch-up ticks after a slow tick.
+_CATCH_UP_MAX_S: Final = 0.1
+#: Rounds of Trio's loop in a catch-up without other work. An fsync needs several. With one slow
+#: tick per round, the replies that wait for it would time out.
+_TASK_ROUNDS: Final = 8
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -133,7 +137,7 @@ class Reactor:
         #: Maximum number of ready sockets in the next tick.
         self._events_max = EVENTS_MAX
         self._links_due_s = 0.0
-        #: How long the commands of the last tick took.
+        #: How long the local and forwarded commands of the last tick took; 0 after `_catch_up`.
         self._commands_s = 0.0
         #: When the catch-up after the last slow tick ended.
         self._caught_up_s = -math.inf
@@ -438,44 +442,58 @@ class Reactor:
     # --- catching up after slow commands ---
 
     async def _catch_up(self) -> None:
-        """Runs catch-up ticks until slices and links have had as much time as slow commands.
+        """Runs catch-up ticks until other work has had as much time as the slow commands.
 
         The time since the previous slow tick counts towards that, so a single slow command causes
         no catch-up ticks.
         """
         monotonic = self._io.monotonic
+        commands_s, self._commands_s = self._commands_s, 0.0
         now_s = monotonic()
-        owed_s = 2 * self._commands_s - (now_s - self._caught_up_s)
-        until_s = now_s + min(owed_s, _EXTRA_TIME_MAX_S)
-        self._commands_s = 0.0
-        while monotonic() < until_s and not self._engine.delay_s() and self._catch_up_tick():
+        other_s = now_s - self._caught_up_s - commands_s
+        until_s = now_s + min(commands_s - other_s, _CATCH_UP_MAX_S)
+        rounds = 0
+        while monotonic() < until_s:
+            has_ticked = not self._engine.delay_s() and self._catch_up_tick()
+            if not has_ticked and rounds >= _TASK_ROUNDS:
+                break
+            rounds += 1
             await trio.lowlevel.checkpoint()
         self._caught_up_s = monotonic()
 
     def _catch_up_tick(self) -> bool:
         """Serves links and runs slices; returns False if there was nothing to do."""
-        cluster, long_commands = self._cluster, self._long_commands
+        cluster, by_number = self._cluster, self._sessions.by_number
         ready = self._poll_all()
         has_links = cluster is not None and any(cluster.is_link(number) for number, _ in ready)
-        if not (has_links or long_commands.may_catch_up):
+        if not (has_links or self._may_run_slices):
             return False
         self.begin_tick()
-        if cluster is not None:
-            ready = cluster.begin_tick(ready)
+        clients = [(by_number[number], event) for number, event in ready if number in by_number]
+        # Links wait while subscribers are behind, or their messages could exceed the output limit.
+        behind = [one.fd for one, event in clients if event & WRITABLE and one.is_subscriber]
+        if cluster is not None and not behind:
+            cluster.begin_tick(ready)
             self._links_due_s = 0.0  # the next tick must read all blocked clients first
             self._context.follow_clock(self._io.wall_ms())
         # A load must not end with a pop for a client that has left.
         self._read_blocked(ready)
-        for number, event in ready:
-            found = self._sessions.by_number.get(number)
-            if found is not None and found.loads and found.backlog and not found.is_blocked:
-                self._receive([(number, event)])
-        if long_commands.may_catch_up:
-            long_commands.step(self._turns, self._turns.is_late)
+        for session, event in clients:
+            if session.loads and session.backlog and not session.is_blocked:
+                self._receive([(session.fd, event)])
+        self._receive([(number, WRITABLE) for number in behind])
+        if self._may_run_slices:
+            self._long_commands.step(self._turns, self._turns.is_late)
         self.end_tick()
         if self._keyspace.ready:
             self._output.request_tick()
         return True
+
+    @property
+    def _may_run_slices(self) -> bool:
+        """Requests that wait for room in a partition go first, or slices would keep it full."""
+        is_held = self._cluster is not None and self._cluster.execution.is_held_due
+        return not is_held and self._long_commands.may_catch_up
 
     # --- the end of a tick ---
 

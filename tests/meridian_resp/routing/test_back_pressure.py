@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from trio.abc import Clock
+from trio.testing import MockClock
 
 from tests.harness.histories import Error
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
@@ -43,6 +44,28 @@ async def test_other_commands_are_served_during_a_long_copy(autojump_clock: Cloc
         assert await servers.ask(1, f"GET {TAG}other") is None
         assert await copying.take() == []
         assert await copying.replies(1) == [1]
+
+
+async def test_a_long_copy_beside_slow_commands_leaves_room_in_its_partition(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def slow_echo(context: object, arguments: list[bytes]) -> bytes:
+        autojump_clock.jump(0.02)
+        return b"+x\r\n"
+
+    async with large_segments(turn_commands_max=1) as (servers, nursery):
+        for start in range(0, 16000, 500):
+            fields = [f"{number} {VALUE[:1000]}" for number in range(start, start + 500)]
+            await servers.ask(1, f"HSET {TAG}large {' '.join(fields)}")
+        slow_down(servers, nursery, 1_500_000)
+        monkeypatch.setattr(servers[1].node.dispatcher.find([b"ECHO"]), "handler", slow_echo)
+        copying, slow, reader = [servers.connect(1) for _ in range(3)]
+        copying.send(f"COPY {TAG}large {TAG}copy")
+        slow.send(*["ECHO x"] * 600)
+        await trio.sleep(1)
+        with trio.fail_after(2):
+            reader.send(f"GET {TAG}other")
+            assert await reader.read() is None
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ class Load:
     Attributes:
         actions: what to do during a command, by the number of earlier ones.
         read_after: the number of commands before each read of the link.
+        on_read: what to do during each read of the link.
     """
 
     def __init__(
@@ -30,6 +31,7 @@ class Load:
         self._count = 0
         self.actions: dict[int, Callable[[], object]] = {}
         self.read_after: list[int] = []
+        self.on_read: Callable[[], object] = list
         self.link = servers.connect(1)
 
     async def run(self, client_count: int, pipeline: int) -> None:
@@ -48,6 +50,7 @@ class Load:
     def _read_link(self, number: int, events: int) -> None:
         self.link.socket.connection.recv(100)
         self.read_after.append(self._count)
+        self.on_read()
 
     def _echo(self, context: object, arguments: list[bytes]) -> bytes:
         self.actions.get(self._count, list)()
@@ -83,6 +86,26 @@ async def test_a_link_with_much_input_is_read_many_times_between_slow_commands(
     await load.run(30, 1)
     assert len(load.read_after) > 20
     assert max(load.read_after) <= 7
+
+
+async def test_a_subscriber_keeps_up_with_a_link_between_slow_commands(
+    servers: JoinedServers, load: Load, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each read of the link brings 500 KB of messages, as two links with publishers do."""
+    server, subscriber = servers[1], servers.connect(1)
+    await subscriber.ask("SUBSCRIBE news")
+    session, unsent = server.session(subscriber.socket), []
+
+    def publish() -> None:
+        subscriber.socket.take()
+        unsent.append(sum(map(len, session.replies.waiting)))
+        server.node.context.server.pubsub.publish(b"news", b"x" * 500_000)
+
+    load.on_read = publish
+    load.actions[5] = lambda: load.link.send("x" * 2000)
+    await load.run(30, 1)
+    assert len(unsent) > 20
+    assert max(unsent) < 2_000_000
 
 
 async def test_slow_forwarded_requests_leave_local_clients_their_share(

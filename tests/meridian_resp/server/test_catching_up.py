@@ -1,13 +1,15 @@
 """Long commands beside clients whose slow commands keep the server busy."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
+from itertools import islice
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from meridian_resp.keyspace.jobs import Job
+from storage.errors import CorruptionError
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import LiveClient, SimulatedServer, serving
 
@@ -52,7 +54,7 @@ class Busy:
         assert await client.ask(*[f"ECHO {each_s}"] * count) == b"+x\r\n" * count
 
     async def run_until(self, condition: Callable[[], bool], action: Callable[[], None]) -> None:
-        """Runs commands of 20 ms. The last one begins with the condition, and calls `action`."""
+        """Runs commands of 20 ms until one finds the condition true and calls `action`."""
 
         def check() -> None:
             self._is_slow = not has_acted
@@ -158,3 +160,40 @@ async def test_a_blocked_client_that_left_during_a_slow_command_is_not_served_af
         busy.actions[0] = lambda: other.send("SWAPDB 0 1")
         await busy.run_until(lambda: len(session.loads) == 2, worker.client.end)
         assert await other.ask("SELECT 1", "ZCARD k") == b"+OK\r\n+OK\r\n:%d\r\n" % _MEMBERS
+
+
+async def test_a_blocked_client_gets_the_error_of_its_first_load(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with busy_server(autojump_clock, monkeypatch) as busy:
+        worker, other = await busy.connect(), await busy.connect()
+        scan, failures = busy.server.engine.store.scan, []
+
+        def failing_scan(*arguments: bytes) -> Iterator[object]:
+            yield from islice(scan(*arguments), _MEMBERS // 2)
+            failures.append(arguments)
+            raise CorruptionError("", None, "planted")
+
+        await worker.ask("SELECT 1", "BZPOPMIN k 0")
+        monkeypatch.setattr(busy.server.engine.store, "scan", failing_scan)
+        busy.actions[1] = lambda: other.send("SWAPDB 0 1")
+        await busy.run(30, 0.02)
+        assert (await worker.take()).startswith(b"-")
+        assert len(failures) == 1
+
+
+async def test_other_tasks_run_many_times_between_slow_commands(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An fsync needs several rounds of Trio's loop, and replies wait only a second for it."""
+    async with busy_server(autojump_clock, monkeypatch) as busy, trio.open_nursery() as nursery:
+        seen: list[int] = []
+
+        async def other_task() -> None:
+            for _ in range(10):
+                await trio.lowlevel.checkpoint()
+            seen.append(len(busy.began_s))
+
+        busy.actions[2] = lambda: nursery.start_soon(other_task)
+        await busy.run(20, 0.1)
+        assert seen[0] <= 5
