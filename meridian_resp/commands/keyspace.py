@@ -88,12 +88,12 @@ def _begin(context: Context, search: Callable[[bool], Steps[Reply]]) -> Outcome:
         reply: Reply = stop.value
         return reply
     database = context.database
-    return Slices(_continue(database, database.keyspace_id, steps, search))
+    return Slices(_continue(database, database.contents_id, steps, search))
 
 
 def _continue(
     database: Database,
-    keyspace_id: int,
+    contents_id: int,
     steps: Steps[Reply],
     search: Callable[[bool], Steps[Reply]],
 ) -> Steps[Reply]:
@@ -101,7 +101,7 @@ def _continue(
 
     The search may have passed those. It then starts again without pauses, so that it ends.
     """
-    while database.keyspace_id == keyspace_id:
+    while database.contents_id == contents_id:
         try:
             next(steps)
         except StopIteration as stop:
@@ -190,8 +190,8 @@ def keys(context: Context, arguments: list[bytes]) -> Outcome:
 def _list_keys(database: Database, matches: Matcher | None) -> Steps[Reply]:
     """Starts again if the database gets other records; see `_continue`."""
     for _ in range(_KEYS_ATTEMPTS_MAX):
-        keyspace_id, steps = database.keyspace_id, _collect_keys(database, matches)
-        while database.keyspace_id == keyspace_id:
+        contents_id, steps = database.contents_id, _collect_keys(database, matches)
+        while database.contents_id == contents_id:
             try:
                 next(steps)
             except StopIteration as stop:

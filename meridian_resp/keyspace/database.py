@@ -128,6 +128,11 @@ class Database:
         return self.count > 0
 
     @property
+    def contents_id(self) -> int:
+        """Changes when a flush or SWAPDB replaces the records of the database."""
+        return self.keyspace_id
+
+    @property
     def needs_flush(self) -> bool:
         """False if a flush would remove nothing. A draft has no key, but may fill the disk."""
         return self.count > 0 or self.keyspace_id != self.emptied_id

@@ -68,10 +68,12 @@ class PartitionDatabase(Database):
 class NodeDatabase(Database):
     """All partitions that this node leads, seen as one database."""
 
-    __slots__ = ("_partitions",)
+    __slots__ = ("_partitions", "flushes")
 
     def __init__(self, state: KeyspaceState, partitions: Partitions) -> None:
         self._partitions = partitions
+        #: Counts the commands that have flushed any of the partitions.
+        self.flushes = 0
         super().__init__(state, 0, _NO_KEYSPACE, WriteBatch())
 
     @property
@@ -91,6 +93,10 @@ class NodeDatabase(Database):
     @expiring.setter
     def expiring(self, value: int) -> None:
         assert not value, "counted by the partitions"
+
+    @property
+    def contents_id(self) -> int:
+        return self.flushes
 
     @property
     def needs_flush(self) -> bool:

@@ -388,3 +388,27 @@ async def test_the_leader_sends_keepalives_during_a_long_transaction(
     monkeypatch.setattr(servers[1].serving, "keep_alive", lambda: calls.append(None))
     await servers.ask(1, "MULTI", *[f"INCR {A}"] * 200, "EXEC")
     assert len(calls) >= 10 and await servers.ask(4, f"GET {A}") == "200"
+
+
+async def test_keys_with_redirects_repeats_no_key_after_a_flush(
+    servers: JoinedServers, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = [f"{{{KEYS[1]}}}{number}" for number in range(3000)]
+    fill = f"MSET {' 1 '.join(names)} 1"
+    await servers.ask(1, "CONFIG SET cluster-redirects yes", fill)
+    writer = servers.connect(1)
+    await servers.settle()
+
+    def refill_at_the_first_key(key: bytes) -> bool:
+        if not seen:
+            writer.send("FLUSHALL", fill)
+        seen.append(key)
+        return True
+
+    seen: list[bytes] = []
+    monkeypatch.setattr(
+        "meridian_resp.commands.keyspace.matcher", lambda _: refill_at_the_first_key
+    )
+    found = await servers.ask(1, "KEYS ?*")
+    assert await writer.replies(2) == ["OK", "OK"]
+    assert len(found) == len(set(found))
