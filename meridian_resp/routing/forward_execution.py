@@ -271,8 +271,9 @@ class ForwardExecution:
         self._held: dict[_LaneKey, _Lane] = {}
         #: Lanes of a stopping node that have refused a request, and so refuse all later ones.
         self._refusing: set[_LaneKey] = set()
-        #: Whether `run` must retry the requests that wait in a lane.
-        self.is_held_due = False
+        self._is_held_due = False
+        #: A partition has room again, and the requests that wait in lanes are not retried yet.
+        self.has_unused_room = False
         self._report_at = 0.0
         self._proxy = self._new_proxy()
 
@@ -306,12 +307,17 @@ class ForwardExecution:
 
     def retry_held(self) -> None:
         """Lets `run` retry the requests that wait in a lane."""
-        self.is_held_due = bool(self._held)
+        self._is_held_due = bool(self._held)
+        self.has_unused_room &= self._is_held_due
+
+    def report_room(self) -> None:
+        """Must be called when a full partition has room again."""
+        self._is_held_due = self.has_unused_room = bool(self._held)
 
     @property
     def has_work(self) -> bool:
         """Whether `run` can do something."""
-        if self.is_held_due or self._cancels:
+        if self._is_held_due or self._cancels:
             return True
         return bool(self.received and any(map(_has_room, self.received)))
 
@@ -320,7 +326,7 @@ class ForwardExecution:
         monotonic = self._context.server.monotonic
         while self._cancels:
             self._cancel_early(*self._cancels.popitem())
-        if self.is_held_due:
+        if self._is_held_due:
             self._advance_held(monotonic() + _TURN_MAX_S)
         for peer, requests in list(self.received.items()):
             room = PEER_BYTES_MAX - peer.queued_bytes
@@ -365,7 +371,7 @@ class ForwardExecution:
             scripts.load(sources[0][0])
 
     def _advance_held(self, until: float) -> None:
-        self.is_held_due = False
+        self._is_held_due = self.has_unused_room = False
         sizes = Counter[tuple["Peer", int]]()
         for key, lane in list(self._held.items()):
             if sizes[key[:2]] <= _CLIENT_TURN_BYTES:  # the next turn begins with skipped lanes
@@ -397,7 +403,7 @@ class ForwardExecution:
             if is_used_up := sizes[key[:2]] > _CLIENT_TURN_BYTES:
                 lane.advanced_at = now  # it must not time out behind its client's other lanes
             if is_late or is_used_up or lane.advanced_at > until:
-                self.is_held_due = True
+                self._is_held_due = True
                 return
             if request.kind is _COMMAND and now - arrived_at >= LEADER_WAIT_SHARE * timeout_s:
                 request.count = LAST_RESORT
@@ -596,7 +602,7 @@ class ForwardExecution:
         lane.running = None
         if lane.requests:
             self._held[key] = lane
-            self.is_held_due = True
+            self._is_held_due = True
         else:
             del self._lanes[key]
 

@@ -286,7 +286,7 @@ class ClusterServing:
         if replicas.has_room_again:
             replicas.has_room_again = False
             self.forwarding.report_room()
-            execution.retry_held()
+            execution.report_room()
         own = self.connections.own
         if own.requests or own.replies or execution.has_work or self._receiving.messages:
             self._output.request_tick()

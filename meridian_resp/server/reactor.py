@@ -492,7 +492,7 @@ class Reactor:
     @property
     def _may_run_slices(self) -> bool:
         """Requests that wait for room in a partition go first, or slices would keep it full."""
-        is_held = self._cluster is not None and self._cluster.execution.is_held_due
+        is_held = self._cluster is not None and self._cluster.execution.has_unused_room
         return not is_held and self._long_commands.may_catch_up
 
     # --- the end of a tick ---

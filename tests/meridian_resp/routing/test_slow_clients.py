@@ -7,6 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from meridian_resp.keyspace.jobs import Job
 from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
 from meridian_resp.routing.forward_execution import ProxySession
 from meridian_resp.session.context import Context
@@ -132,6 +133,35 @@ async def test_slow_forwarded_requests_leave_local_clients_their_share(
     for client in (*local, *forwarded):
         assert await client.read() == "x"
     assert sum(is_local[:60]) >= 20
+
+
+async def test_a_long_command_catches_up_beside_a_forwarded_pipeline_in_a_lane(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, tag, has_begun, step = [], f"{{{KEYS[1]}}}", trio.Event(), Job.step
+
+    def slow_step(job: Job) -> None:
+        autojump_clock.jump(0.0005)
+        step(job)
+
+    def get(context: Context, arguments: list[bytes]) -> bytes:
+        calls.append(arguments)
+        has_begun.set()
+        autojump_clock.jump(0.02)
+        return b"+x\r\n"
+
+    for start in range(0, 20_000, 1000):
+        members = " ".join(f"m{number}" for number in range(start, start + 1000))
+        await servers.ask(1, f"SADD {tag}set {members}")
+    monkeypatch.setattr(servers[1].node.dispatcher.find([b"GET"]), "handler", get)
+    monkeypatch.setattr(Job, "step", slow_step)
+    slow, reader = servers.connect(2), servers.connect(1)
+    await servers.settle()
+    slow.send(f"SMEMBERS {tag}set", *[f"GET {KEYS[1]}"] * 150)
+    await has_begun.wait()
+    reader.send(f"SMEMBERS {tag}set")
+    assert len(await reader.read()) == 20_000
+    assert len(calls) < 40
 
 
 async def blocked_worker(servers: JoinedServers) -> Client:
