@@ -307,8 +307,7 @@ class ForwardExecution:
 
     def retry_held(self) -> None:
         """Lets `run` retry the requests that wait in a lane."""
-        self._is_held_due = bool(self._held)
-        self.has_unused_room &= self._is_held_due
+        self._is_held_due = self.has_unused_room or bool(self._held)
 
     def report_room(self) -> None:
         """Must be called when a full partition has room again."""

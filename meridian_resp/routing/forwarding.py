@@ -175,6 +175,8 @@ class Forwarding:
         self._waiting: set[Session] = set()
         #: Clients whose next command waits for a full partition, in order of arrival.
         self._without_room: dict[Session, None] = {}
+        #: The clients that `report_room` has woken last, each with its `command_count` then.
+        self._woken: dict[Session, int] = {}
         self.must_retry = False
         self._is_stopping = self._is_leaving = False
         #: The last phase of a stop, in which no request waits for a leader.
@@ -321,9 +323,18 @@ class Forwarding:
     def report_room(self) -> None:
         """Must be called when a partition is no longer full, or publishers may continue."""
         sessions, self._without_room = self._without_room, {}
+        self._woken = {session: session.command_count for session in sessions} or self._woken
         for session in sessions:
             session.is_waiting = False
             self._mark_dirty(session)
+
+    @property
+    def has_unused_room(self) -> bool:
+        """Whether a client that `report_room` has woken still waits for its turn."""
+        return any(
+            session.is_queued_to_run and session.command_count == count
+            for session, count in self._woken.items()
+        )
 
     def require_no_own_read(self, session: Session, slot: int) -> None:
         """Raises NotYet if the client's last request for a slot is reading this node's copy.
@@ -539,6 +550,7 @@ class Forwarding:
         self.end_wait(session)
         self._waiting.discard(session)
         self._without_room.pop(session, None)
+        self._woken.pop(session, None)
         # Requests refer to their session, so these would be reference cycles.
         session.watch_requests.clear()
         session.replies.ready.clear()

@@ -491,9 +491,9 @@ class Reactor:
 
     @property
     def _may_run_slices(self) -> bool:
-        """Requests that wait for room in a partition go first, or slices would keep it full."""
-        is_held = self._cluster is not None and self._cluster.execution.has_unused_room
-        return not is_held and self._long_commands.may_catch_up
+        """Commands that wait for room in a partition go first, or slices would keep it full."""
+        has_waiters = self._cluster is not None and self._cluster.has_unused_room
+        return not has_waiters and self._long_commands.may_catch_up
 
     # --- the end of a tick ---
 

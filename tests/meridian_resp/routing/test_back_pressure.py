@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import cycle
 
 import pytest
 import trio
@@ -46,10 +47,18 @@ async def test_other_commands_are_served_during_a_long_copy(autojump_clock: Cloc
         assert await copying.replies(1) == [1]
 
 
+@pytest.mark.parametrize(
+    "commands",
+    [[f"GET {TAG}other"], ["MULTI", f"SET {TAG}other 1", "CLIENT ID", "EXEC"]],
+    ids=["in a lane", "local EXEC"],
+)
 async def test_a_long_copy_beside_slow_commands_leaves_room_in_its_partition(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    commands: list[str],
 ) -> None:
     def slow_echo(context: object, arguments: list[bytes]) -> bytes:
+        next(slow_clients).send("ECHO x")
         autojump_clock.jump(0.02)
         return b"+x\r\n"
 
@@ -59,13 +68,15 @@ async def test_a_long_copy_beside_slow_commands_leaves_room_in_its_partition(
             await servers.ask(1, f"HSET {TAG}large {' '.join(fields)}")
         slow_down(servers, nursery, 1_500_000)
         monkeypatch.setattr(servers[1].node.dispatcher.find([b"ECHO"]), "handler", slow_echo)
-        copying, slow, reader = [servers.connect(1) for _ in range(3)]
+        copying, other = servers.connect(1), servers.connect(1)
         copying.send(f"COPY {TAG}large {TAG}copy")
-        slow.send(*["ECHO x"] * 600)
+        slow_clients = cycle([servers.connect(1), servers.connect(1)])
+        next(slow_clients).send("ECHO x")
         await trio.sleep(1)
-        with trio.fail_after(2):
-            reader.send(f"GET {TAG}other")
-            assert await reader.read() is None
+        with trio.fail_after(3):
+            other.send(*commands)
+            for _ in commands:
+                assert not isinstance(await other.read(), Error)
 
 
 @pytest.mark.parametrize(
