@@ -35,8 +35,8 @@ UINT64_MAX: Final = 2**64 - 1
 SCAN_COUNT: Final = 10
 #: Keys in one piece of KEYS' reply.
 _PIECE_KEYS: Final = 2000
-#: After this many interrupted attempts, KEYS runs without pauses, so that it ends.
-_KEYS_ATTEMPTS_MAX: Final = 3
+#: How often KEYS may start again in slices.
+_KEYS_RESTARTS_MAX: Final = 2
 FLUSH_ARGUMENT: Final = Argument(
     "async", "oneof", optional=True,
     arguments=(word("async", since="4.0.0"), word("sync", since="6.2.0")),
@@ -96,10 +96,11 @@ def _continue(
     contents_id: int,
     steps: Steps[Reply],
     search: Callable[[bool], Steps[Reply]],
+    restarts: int = 0,
 ) -> Steps[Reply]:
-    """Runs the other slices, unless the database gets other records, for example by SWAPDB.
+    """Runs the other slices. Starts again if a flush or SWAPDB replaces the database's records.
 
-    The search may have passed those. It then starts again without pauses, so that it ends.
+    After `restarts` new starts in slices, the next one has no pauses, so that the search ends.
     """
     while database.contents_id == contents_id:
         try:
@@ -108,7 +109,10 @@ def _continue(
             reply: Reply = stop.value
             return reply
         yield
-    return finish(search(False))
+    if not restarts:
+        return finish(search(False))
+    steps = search(True)
+    return (yield from _continue(database, database.contents_id, steps, search, restarts - 1))
 
 
 def _scan_reply(
@@ -184,21 +188,13 @@ def keys(context: Context, arguments: list[bytes]) -> Outcome:
     """KEYS pattern."""
     pattern = arguments[1]
     matches = None if pattern == b"*" else matcher(pattern)
-    return Slices(_list_keys(context.database, matches))
+    database = context.database
 
+    def search(_may_pause: bool) -> Steps[Reply]:
+        return _collect_keys(database, matches)
 
-def _list_keys(database: Database, matches: Matcher | None) -> Steps[Reply]:
-    """Starts again if the database gets other records; see `_continue`."""
-    for _ in range(_KEYS_ATTEMPTS_MAX):
-        contents_id, steps = database.contents_id, _collect_keys(database, matches)
-        while database.contents_id == contents_id:
-            try:
-                next(steps)
-            except StopIteration as stop:
-                reply: Reply = stop.value
-                return reply
-            yield
-    return finish(_collect_keys(database, matches))
+    steps = search(True)
+    return Slices(_continue(database, database.contents_id, steps, search, _KEYS_RESTARTS_MAX))
 
 
 def _collect_keys(database: Database, matches: Matcher | None) -> Generator[None, None, Reply]:
