@@ -61,8 +61,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "keys-not-atomic",
         "KEYS while other clients write",
         "returns the keys of one moment",
-        "serves other clients meanwhile, except in MULTI or a script. It returns a key that "
-        "exists throughout exactly once, and may or may not return the others",
+        "serves other clients meanwhile, except in MULTI, in a script, or after flushes or SWAPDB "
+        "have restarted it three times. It returns a key that exists throughout exactly once, "
+        "and may or may not return the others",
         "The keys may not fit into memory, and reading them all would stall every client.",
     ),
     KnownDifference(

@@ -577,7 +577,7 @@ class Keyspace:
         if self.partitions is not None and self.partitions.whole in databases:
             databases = tuple([part for part in self.partitions.led if part.needs_flush])
         if self.partitions is not None and databases:
-            self.partitions.whole.flushes += 1
+            self.partitions.whole.times_emptied += 1
         for database in databases:
             for observer in self.state.observers or ():
                 observer.emptying(database, None)

@@ -68,12 +68,12 @@ class PartitionDatabase(Database):
 class NodeDatabase(Database):
     """All partitions that this node leads, seen as one database."""
 
-    __slots__ = ("_partitions", "flushes")
+    __slots__ = ("_partitions", "times_emptied")
 
     def __init__(self, state: KeyspaceState, partitions: Partitions) -> None:
         self._partitions = partitions
-        #: Counts the commands that have flushed any of the partitions.
-        self.flushes = 0
+        #: Increases whenever a partition is flushed.
+        self.times_emptied = 0
         super().__init__(state, 0, _NO_KEYSPACE, WriteBatch())
 
     @property
@@ -96,7 +96,7 @@ class NodeDatabase(Database):
 
     @property
     def contents_id(self) -> int:
-        return self.flushes
+        return self.times_emptied
 
     @property
     def needs_flush(self) -> bool:

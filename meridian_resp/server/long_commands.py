@@ -213,12 +213,12 @@ class LongCommands:
         return bool(self.ended or (self.slices and self._has_slice()))
 
     @property
-    def may_catch_up(self) -> bool:
+    def may_run_extra_slices(self) -> bool:
         """Whether a tick that starts no commands should run slices.
 
         It should not while a finished job holds locks or an error, because its command needs a
         turn first. Waiting writers would cancel the job as stalled, and a blocked command would
-        repeat it.
+        repeat the failed load.
         """
         jobs = self._context.keyspace.jobs.by_name.values()
         needs_turn = any(job.is_done and (job.locks or job.failure) for job in jobs)

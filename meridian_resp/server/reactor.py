@@ -78,9 +78,9 @@ _EXTRA_TIME_MAX_S: Final = 0.1
 _SLOW_COMMANDS_S: Final = 0.01
 #: Longest time of the catch-up ticks after a slow tick.
 _CATCH_UP_MAX_S: Final = 0.1
-#: Rounds of Trio's loop in a catch-up without other work. An fsync needs several. With one slow
-#: tick per round, the replies that wait for it would time out.
-_TASK_ROUNDS: Final = 8
+#: A catch-up that has time left runs at least this many rounds of Trio's loop. An fsync needs
+#: several, and with one slow tick per round, the replies that wait for it would time out.
+_CATCH_UP_ROUNDS_MIN: Final = 8
 #: Longest time between two ticks of a stopping server, whose timers no longer run.
 _DRAIN_TICK_S: Final = 0.1
 _LAGGING_REPLICA: Final = (
@@ -455,7 +455,7 @@ class Reactor:
         rounds = 0
         while monotonic() < until_s:
             has_ticked = not self._engine.delay_s() and self._catch_up_tick()
-            if not has_ticked and rounds >= _TASK_ROUNDS:
+            if not has_ticked and rounds >= _CATCH_UP_ROUNDS_MIN:
                 break
             rounds += 1
             await trio.lowlevel.checkpoint()
@@ -470,9 +470,9 @@ class Reactor:
             return False
         self.begin_tick()
         clients = [(by_number[number], event) for number, event in ready if number in by_number]
-        # Links wait while subscribers are behind, or their messages could exceed the output limit.
-        behind = [one.fd for one, event in clients if event & WRITABLE and one.is_subscriber]
-        if cluster is not None and not behind:
+        # Send queued messages before links bring more, or they could exceed the output limit.
+        writable = [one.fd for one, event in clients if event & WRITABLE and one.is_subscriber]
+        if cluster is not None and not writable:
             cluster.begin_tick(ready)
             self._links_due_s = 0.0  # the next tick must read all blocked clients first
             self._context.follow_clock(self._io.wall_ms())
@@ -481,7 +481,7 @@ class Reactor:
         for session, event in clients:
             if session.loads and session.backlog and not session.is_blocked:
                 self._receive([(session.fd, event)])
-        self._receive([(number, WRITABLE) for number in behind])
+        self._receive([(number, WRITABLE) for number in writable])
         if self._may_run_slices:
             self._long_commands.step(self._turns, self._turns.is_late)
         self.end_tick()
@@ -493,7 +493,7 @@ class Reactor:
     def _may_run_slices(self) -> bool:
         """Commands that wait for room in a partition go first, or slices would keep it full."""
         has_waiters = self._cluster is not None and self._cluster.has_unused_room
-        return not has_waiters and self._long_commands.may_catch_up
+        return not has_waiters and self._long_commands.may_run_extra_slices
 
     # --- the end of a tick ---
 

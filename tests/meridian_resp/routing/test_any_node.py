@@ -411,4 +411,4 @@ async def test_keys_with_redirects_repeats_no_key_after_a_flush(
     )
     found = await servers.ask(1, "KEYS ?*")
     assert await writer.replies(2) == ["OK", "OK"]
-    assert len(found) == len(set(found))
+    assert len(seen) > len(found) == len(set(found)) > 0

@@ -90,7 +90,7 @@ async def test_a_link_with_much_input_is_read_many_times_between_slow_commands(
 
 
 async def test_a_subscriber_keeps_up_with_a_link_between_slow_commands(
-    servers: JoinedServers, load: Load, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    servers: JoinedServers, load: Load, autojump_clock: MockClock
 ) -> None:
     """Each read of the link brings 500 KB of messages, as two links with publishers do."""
     server, subscriber = servers[1], servers.connect(1)
