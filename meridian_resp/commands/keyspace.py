@@ -35,7 +35,7 @@ UINT64_MAX: Final = 2**64 - 1
 SCAN_COUNT: Final = 10
 #: Keys in one piece of KEYS' reply.
 _PIECE_KEYS: Final = 2000
-#: How often KEYS may start again in slices.
+#: Restarts of KEYS that still run in slices.
 _KEYS_RESTARTS_MAX: Final = 2
 FLUSH_ARGUMENT: Final = Argument(
     "async", "oneof", optional=True,
@@ -100,7 +100,7 @@ def _continue(
 ) -> Steps[Reply]:
     """Runs the other slices. Starts again if a flush or SWAPDB replaces the database's records.
 
-    After `restarts` new starts in slices, the next one has no pauses, so that the search ends.
+    The first `restarts` restarts run in slices. The next one has no pauses, so the search ends.
     """
     while database.contents_id == contents_id:
         try:

@@ -72,7 +72,7 @@ class NodeDatabase(Database):
 
     def __init__(self, state: KeyspaceState, partitions: Partitions) -> None:
         self._partitions = partitions
-        #: Increases whenever a partition is flushed.
+        #: Number of flushes that emptied at least one partition.
         self.times_emptied = 0
         super().__init__(state, 0, _NO_KEYSPACE, WriteBatch())
 

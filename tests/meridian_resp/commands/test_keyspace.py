@@ -1,7 +1,7 @@
 """Tests of walks and whole databases as commands. Expected replies come from redis-server 7.0."""
 
 import itertools
-from collections.abc import Container
+from collections.abc import Collection
 from typing import Any
 
 import hiredis
@@ -296,7 +296,7 @@ def test_swapdb(runner: CommandRunner) -> None:
 @pytest.mark.parametrize("tag", ["{tag}", ""])
 @pytest.mark.parametrize("swaps_after", [[1], [3], [2, 4], range(1000)], ids=str)
 def test_keys_returns_each_key_once_although_the_databases_are_swapped(
-    tag: str, swaps_after: Container[int]
+    tag: str, swaps_after: Collection[int]
 ) -> None:
     runner, names = CommandRunner(), [f"{tag}k{number}" for number in range(2000)]
     for _ in range(2):
@@ -310,6 +310,7 @@ def test_keys_returns_each_key_once_although_the_databases_are_swapped(
             if count in swaps_after:
                 runner.run("SWAPDB 0 1")
     assert sorted(parsed(encode(stop.value.value, 2))) == sorted(map(str.encode, names))
+    assert count > max(swaps_after) + 1 or len(swaps_after) > 2, "two restarts run in slices"
 
 
 @pytest.mark.parametrize(
