@@ -273,7 +273,7 @@ class ForwardExecution:
         self._refusing: set[_LaneKey] = set()
         self._is_held_due = False
         #: A partition has room again, and the requests that wait in lanes are not retried yet.
-        self.has_unused_room = False
+        self.has_woken_waiters = False
         self._report_at = 0.0
         self._proxy = self._new_proxy()
 
@@ -307,11 +307,11 @@ class ForwardExecution:
 
     def retry_held(self) -> None:
         """Lets `run` retry the requests that wait in a lane."""
-        self._is_held_due = self.has_unused_room or bool(self._held)
+        self._is_held_due |= bool(self._held)
 
     def report_room(self) -> None:
         """Must be called when a full partition has room again."""
-        self._is_held_due = self.has_unused_room = bool(self._held)
+        self._is_held_due = self.has_woken_waiters = bool(self._held)
 
     @property
     def has_work(self) -> bool:
@@ -370,7 +370,7 @@ class ForwardExecution:
             scripts.load(sources[0][0])
 
     def _advance_held(self, until: float) -> None:
-        self._is_held_due = self.has_unused_room = False
+        self._is_held_due = self.has_woken_waiters = False
         sizes = Counter[tuple["Peer", int]]()
         for key, lane in list(self._held.items()):
             if sizes[key[:2]] <= _CLIENT_TURN_BYTES:  # the next turn begins with skipped lanes

@@ -173,9 +173,9 @@ class Forwarding:
         self._blocking: dict[Session, Request] = {}
         #: Clients whose next command waits until they have no pending request.
         self._waiting: set[Session] = set()
-        #: Clients whose next command waits for a full partition, in order of arrival.
-        self._without_room: dict[Session, None] = {}
-        #: The clients that `report_room` has woken last, each with its `command_count` then.
+        #: Clients whose next command waits for room, in order of arrival; True for publishers.
+        self._without_room: dict[Session, bool] = {}
+        #: Woken clients that had waited for a partition, each with its `command_count` then.
         self._woken: dict[Session, int] = {}
         self.must_retry = False
         self._is_stopping = self._is_leaving = False
@@ -315,26 +315,31 @@ class Forwarding:
             self._waiting.add(session)
             raise NotYet
 
-    def wait_for_room(self, session: Session) -> NoReturn:
+    def wait_for_room(self, session: Session, *, is_publisher: bool = False) -> NoReturn:
         """Raises NotYet. The command runs again at `report_room`."""
-        self._without_room[session] = None
+        self._without_room[session] = is_publisher
         raise NotYet
 
     def report_room(self) -> None:
         """Must be called when a partition is no longer full, or publishers may continue."""
         sessions, self._without_room = self._without_room, {}
-        self._woken = {session: session.command_count for session in sessions} or self._woken
-        for session in sessions:
+        for session, is_publisher in sessions.items():
+            if not is_publisher:
+                self._woken[session] = session.command_count
             session.is_waiting = False
             self._mark_dirty(session)
 
-    @property
-    def has_unused_room(self) -> bool:
-        """Whether a client that `report_room` has woken still waits for its turn."""
-        return any(
-            session.is_queued_to_run and session.command_count == count
+    def has_woken_waiters(self) -> bool:
+        """Returns whether a client that had waited for a partition still waits for its turn.
+
+        Forgets the others. Must not be called between `report_room` and the end of its tick.
+        """
+        self._woken = {
+            session: count
             for session, count in self._woken.items()
-        )
+            if session.is_queued_to_run and session.command_count == count
+        }
+        return bool(self._woken)
 
     def require_no_own_read(self, session: Session, slot: int) -> None:
         """Raises NotYet if the client's last request for a slot is reading this node's copy.

@@ -398,7 +398,7 @@ class RoutedCommands:
                 self._forwarding.wait_for_room(context.session)
             is_publishing = command.spec.name in _PUBLISHING
             if is_publishing and not context.server.pubsub.take_turn(context.session):
-                self._forwarding.wait_for_room(context.session)
+                self._forwarding.wait_for_room(context.session, is_publisher=True)
         return command.handler(context, arguments)
 
     def _route_search(self, command: _Command, context: Context, given: list[bytes]) -> Outcome:
@@ -562,7 +562,7 @@ class RoutedCommands:
             self._forwarding.wait_for_room(session)
         publishes = any(spec.name in _PUBLISHING for spec, _ in queue)
         if publishes and not (_must_run_here(context) or context.server.pubsub.take_turn(session)):
-            self._forwarding.wait_for_room(session)
+            self._forwarding.wait_for_room(session, is_publisher=True)
         watched = _watched_versions(session)
         if watched is None:
             session.watch_dirty = True

@@ -214,10 +214,9 @@ class ClusterServing:
         self.refresh()
         return others
 
-    @property
-    def has_unused_room(self) -> bool:
-        """Whether commands that waited for room in a partition have yet to be retried."""
-        return self.execution.has_unused_room or self.forwarding.has_unused_room
+    def has_woken_waiters(self) -> bool:
+        """Returns whether commands that waited for room in a partition have yet to be retried."""
+        return self.execution.has_woken_waiters or self.forwarding.has_woken_waiters()
 
     def run_forwarded(self) -> None:
         self.forwarded_s = 0.0

@@ -492,7 +492,7 @@ class Reactor:
     @property
     def _may_run_slices(self) -> bool:
         """Commands that wait for room in a partition go first, or slices would keep it full."""
-        has_waiters = self._cluster is not None and self._cluster.has_unused_room
+        has_waiters = self._cluster is not None and self._cluster.has_woken_waiters()
         return not has_waiters and self._long_commands.may_run_extra_slices
 
     # --- the end of a tick ---

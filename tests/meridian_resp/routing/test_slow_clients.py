@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import cycle
 
 import pytest
 import trio
@@ -150,9 +151,7 @@ async def test_a_long_command_catches_up_beside_a_forwarded_pipeline_in_a_lane(
         autojump_clock.jump(0.02)
         return b"+x\r\n"
 
-    for start in range(0, 20_000, 1000):
-        members = " ".join(f"m{number}" for number in range(start, start + 1000))
-        await servers.ask(1, f"SADD {tag}set {members}")
+    await fill_set(servers, f"{tag}set")
     monkeypatch.setattr(servers[1].node.dispatcher.find([b"GET"]), "handler", get)
     monkeypatch.setattr(Job, "step", slow_step)
     slow, reader = servers.connect(2), servers.connect(1)
@@ -162,6 +161,45 @@ async def test_a_long_command_catches_up_beside_a_forwarded_pipeline_in_a_lane(
     reader.send(f"SMEMBERS {tag}set")
     assert len(await reader.read()) == 20_000
     assert len(calls) < 40
+
+
+@pytest.mark.parametrize("waiter", ["publisher", "pipeline"])
+async def test_a_long_command_catches_up_beside_a_client_that_has_waited_for_room(
+    servers: JoinedServers, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, waiter: str
+) -> None:
+    server, calls, key = servers[1], [], f"{{{KEYS[1]}}}set"
+    slow_clients = cycle([servers.connect(1), servers.connect(1)])
+    waiting, reader = servers.connect(1), servers.connect(1)
+
+    def echo(context: Context, arguments: list[bytes]) -> bytes:
+        calls.append(arguments)
+        if waiter == "publisher":
+            next(slow_clients).send("ECHO x")
+        autojump_clock.jump(0.02)
+        return b"+x\r\n"
+
+    await fill_set(servers, key)
+    monkeypatch.setattr(server.node.dispatcher.find([b"ECHO"]), "handler", echo)
+    if waiter == "publisher":
+        monkeypatch.setattr("meridian_resp.session.pubsub._CONGESTED_WORK", -1)
+        next(slow_clients).send("ECHO x")
+        waiting.send(*["PUBLISH news x"] * 3000)
+    else:
+        monkeypatch.setattr(server.settings, "turn_commands_max", 1)
+        with monkeypatch.context() as patch:
+            patch.setattr(server.serving.replicas, "overfilled", [1])
+            waiting.send("EVAL return(1) 0", *["ECHO x"] * 100)
+            assert await waiting.take() == []
+        server.serving.replicas.has_room_again = True
+    reader.send(f"SMEMBERS {key}")
+    assert len(await reader.read()) == 20_000
+    assert 0 < len(calls) < 20
+
+
+async def fill_set(servers: JoinedServers, key: str) -> None:
+    for start in range(0, 20_000, 1000):
+        members = " ".join(f"m{number}" for number in range(start, start + 1000))
+        await servers.ask(1, f"SADD {key} {members}")
 
 
 async def blocked_worker(servers: JoinedServers) -> Client:
