@@ -329,8 +329,8 @@ class Forwarding:
             session.is_waiting = False
             self._mark_dirty(session)
 
-    def has_woken_waiters(self) -> bool:
-        """Returns whether a client that had waited for a partition still waits for its turn.
+    def find_woken_waiters(self) -> list[Session]:
+        """Returns the clients that had waited for a partition, and still wait for their turn.
 
         Forgets the others. Must not be called between `report_room` and the end of its tick.
         """
@@ -339,7 +339,7 @@ class Forwarding:
             for session, count in self._woken.items()
             if session.is_queued_to_run and session.command_count == count
         }
-        return bool(self._woken)
+        return list(self._woken)
 
     def require_no_own_read(self, session: Session, slot: int) -> None:
         """Raises NotYet if the client's last request for a slot is reading this node's copy.

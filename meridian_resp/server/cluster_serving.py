@@ -216,7 +216,7 @@ class ClusterServing:
 
     def has_woken_waiters(self) -> bool:
         """Returns whether commands that waited for room in a partition have yet to be retried."""
-        return self.execution.has_woken_waiters or self.forwarding.has_woken_waiters()
+        return self.execution.has_woken_waiters or bool(self.forwarding.find_woken_waiters())
 
     def run_forwarded(self) -> None:
         self.forwarded_s = 0.0

@@ -228,13 +228,10 @@ class Reactor:
             self._dispatcher.serve_blocked()
         if turns.parked:
             turns.release_parked(started)
-        for _ in range(len(turns.run_queue)):
-            turns.run_next()
-            if monotonic() > deadline and not self._has_extra_time(deadline):
-                # Commands left over from earlier ticks have used up the time. New input gets the
-                # same amount of time, so that it is not starved.
-                deadline = monotonic() + length_s
-                break
+        if turns.run_queue and not self._run_queued(deadline):
+            # Commands left over from earlier ticks have used up the time. New input gets the same
+            # amount of time, so that it is not starved.
+            deadline = monotonic() + length_s
         received, take = self.received, turns.take
         if not received:
             self._receive(events)
@@ -256,6 +253,18 @@ class Reactor:
         if self._long_commands.ended:
             self._long_commands.complete_ended(turns)
         self.end_tick()
+
+    def _run_queued(self, deadline: float) -> bool:
+        """Gives turns to the sessions in the run queue; returns whether time is left."""
+        monotonic, turns = self._io.monotonic, self._turns
+        if self._cluster is not None:
+            # Slices would fill the partition again before these clients have their turn.
+            turns.run_early(self._cluster.forwarding.find_woken_waiters())
+        for _ in range(len(turns.run_queue)):
+            turns.run_next()
+            if monotonic() > deadline and not self._has_extra_time(deadline):
+                return False
+        return monotonic() <= deadline or self._has_extra_time(deadline)
 
     def _has_extra_time(self, deadline: float) -> bool:
         """Returns whether local clients may run past the deadline; see `_EXTRA_TIME_MAX_S`."""

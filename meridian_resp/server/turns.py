@@ -18,7 +18,7 @@ from meridian_resp.server.dispatch import TURN_OUTPUT_BYTES_MAX
 from meridian_resp.session.session import InternalSession
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable, Container, Iterable
 
     from meridian_resp.config.settings import Settings
     from meridian_resp.keyspace.database import KeyspaceState
@@ -247,6 +247,15 @@ class Turns:
         session.is_waiting = False
         self.execute(session, backlog, at)
         self._end_input(session)
+
+    def run_early(self, sessions: Iterable[Session]) -> None:
+        """Gives queued sessions their turn ahead of the others, until the tick is late."""
+        for session in sessions:
+            self.run_queue.remove(session)
+            self.run_queue.appendleft(session)
+            self.run_next()
+            if self.is_late():
+                return
 
     def run_only(self, sessions: Container[Session]) -> None:
         """Drops all other sessions from the run queue for good, and gives the rest a turn."""

@@ -52,13 +52,16 @@ async def test_other_commands_are_served_during_a_long_copy(autojump_clock: Cloc
     [[f"GET {TAG}other"], ["MULTI", f"SET {TAG}other 1", "CLIENT ID", "EXEC"]],
     ids=["in a lane", "local EXEC"],
 )
+@pytest.mark.parametrize("pipelines", [0, 3])
 async def test_a_long_copy_beside_slow_commands_leaves_room_in_its_partition(
     autojump_clock: MockClock,
     monkeypatch: pytest.MonkeyPatch,
     commands: list[str],
+    pipelines: int,
 ) -> None:
     def slow_echo(context: object, arguments: list[bytes]) -> bytes:
-        next(slow_clients).send("ECHO x")
+        if not pipelines:
+            next(slow_clients).send("ECHO x")
         autojump_clock.jump(0.02)
         return b"+x\r\n"
 
@@ -72,6 +75,8 @@ async def test_a_long_copy_beside_slow_commands_leaves_room_in_its_partition(
         copying.send(f"COPY {TAG}large {TAG}copy")
         slow_clients = cycle([servers.connect(1), servers.connect(1)])
         next(slow_clients).send("ECHO x")
+        for _ in range(pipelines):
+            servers.connect(1).send(*["ECHO x"] * 250)
         await trio.sleep(1)
         with trio.fail_after(3):
             other.send(*commands)
