@@ -94,8 +94,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "MEMORY USAGE, MEMORY STATS, MEMORY DOCTOR, MEMORY MALLOC-STATS, INFO memory",
         "bytes of jemalloc",
         "estimates of the bytes a key takes in memory. MEMORY STATS lacks fields such as "
-        "`startup.allocated`, `clients.normal` and those of the allocator. Its `lua.caches`, "
-        "`functions.caches`, `clients.slaves` and `cluster.links` are always 0",
+        "`startup.allocated` and those of the allocator. Its `lua.caches` and "
+        "`functions.caches` count source code, and `cluster.links` counts the send buffers",
         "Meridian uses another allocator and other representations of values.",
     ),
     KnownDifference(

@@ -413,6 +413,22 @@ def test_memory(both: Both) -> None:
         assert all(isinstance(text, bytes) and text for text in both.values("MEMORY", name))
 
 
+def test_memory_stats_count_scripts_and_functions(both: Both) -> None:
+    def sizes(field: bytes) -> list[object]:
+        return [as_map(reply)[field] for reply in both.values("MEMORY", "STATS")]
+
+    padding = "-- " + "x" * 100_000
+    library = f"#!lua name=padded\nredis.register_function('padded', function() end) {padding}"
+    for field, container, code in (
+        (b"lua.caches", "SCRIPT", padding),
+        (b"functions.caches", "FUNCTION", library),
+    ):
+        both.do(container, "LOAD", code)
+        assert all(size in range(100_000, 200_000) for size in sizes(field))
+        both.do(container, "FLUSH")
+        assert all(size in range(10_000) for size in sizes(field))
+
+
 def test_debug(both: Both) -> None:
     started = time.monotonic()
     both.do("DEBUG", "SLEEP", "0.05")

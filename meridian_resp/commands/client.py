@@ -224,18 +224,7 @@ def client_line(session: Session, now_s: float, *, running: list[bytes] | None =
     caller.
     """
     queue = session.queue
-    queued_bytes = sum(len(part) for _, parts in queue or () for part in parts)
-    # Redis reports the arguments of the current command, whether it runs or is paused. Later
-    # commands count as buffered bytes. The bytes of a command stay in its buffer until the command
-    # is executed.
-    waiting = session.backlog[session.backlog_at :]
-    current = running or (waiting.pop(0) if session.is_waiting else [])
-    argument_bytes = sum(map(len, current))
-    input_bytes = session.parser.buffered + len(session.unparsed)
-    input_bytes += sum(map(_request_bytes, waiting))
-    if running:
-        input_bytes += _request_bytes(running)
-    output_bytes = session.replies.size
+    input_bytes, argument_bytes, queued_bytes, output_bytes = _buffer_bytes(session, running)
     name = f"client|{running[1].decode().lower()}" if running else session.last_command or "NULL"
     fields = (
         ("id", session.identifier),
@@ -270,6 +259,26 @@ def client_line(session: Session, now_s: float, *, running: list[bytes] | None =
         ("lib-ver", session.library_version.decode("utf-8", "surrogateescape")),
     )
     return " ".join([f"{name}={value}" for name, value in fields])
+
+
+def client_bytes(session: Session) -> int:
+    """Returns the estimated memory of a client, as in `tot-mem`."""
+    return SESSION_BYTES + sum(_buffer_bytes(session, None))
+
+
+def _buffer_bytes(session: Session, running: list[bytes] | None) -> tuple[int, int, int, int]:
+    """Returns the sizes of the input, the current command, the transaction and the output."""
+    queued_bytes = sum(len(part) for _, parts in session.queue or () for part in parts)
+    # Redis reports the arguments of the current command, whether it runs or is paused. Later
+    # commands count as buffered bytes. The bytes of a command stay in its buffer until the command
+    # is executed.
+    waiting = session.backlog[session.backlog_at :]
+    current = running or (waiting.pop(0) if session.is_waiting else [])
+    input_bytes = session.parser.buffered + len(session.unparsed)
+    input_bytes += sum(map(_request_bytes, waiting))
+    if running:
+        input_bytes += _request_bytes(running)
+    return input_bytes, sum(map(len, current)), queued_bytes, session.replies.size
 
 
 def _request_bytes(arguments: list[bytes]) -> int:

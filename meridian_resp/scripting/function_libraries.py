@@ -123,6 +123,12 @@ class FunctionLibraries:
     def codes(self) -> list[bytes]:
         return list(self.store.all_sources().values())
 
+    def source_bytes(self) -> int:
+        try:
+            return sum(map(len, self.store.sources().values()))
+        except CommandError:
+            return 0
+
     def dump(self) -> Outcome:
         def reply() -> bytes:
             return bulk(finish(write_libraries(self.codes())))

@@ -213,6 +213,9 @@ class Scripts:
         script = self._scripts.get(digest.decode("latin-1").lower())
         return None if script is None else script.source
 
+    def source_bytes(self) -> int:
+        return sum([len(script.source) for script in self._scripts.values()])
+
     def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
         digest = (
             given.decode("latin-1").lower()

@@ -44,6 +44,9 @@ class ScriptPort(Protocol):
     def source(self, digest: bytes) -> bytes | None:
         """Returns the source of a stored script."""
 
+    def source_bytes(self) -> int:
+        """Returns the total size of the stored scripts."""
+
     def whole_kinds(self, given: bytes, *, is_digest: bool) -> frozenset[int]:
         """Returns the kinds of collections that a script loads; none if it cannot run."""
 
@@ -92,6 +95,9 @@ class FunctionPort(Protocol):
 
     def codes(self) -> list[bytes]:
         """Returns the code of all libraries."""
+
+    def source_bytes(self) -> int:
+        """Returns the total size of the libraries; 0 while a starting node lacks them."""
 
     def dump(self) -> Outcome:
         """Returns the reply of FUNCTION DUMP."""

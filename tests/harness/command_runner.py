@@ -38,6 +38,9 @@ class NoScripts:
 
     def abandon(self) -> None: ...
 
+    def source_bytes(self) -> int:
+        return 0
+
 
 class RunnerServer:
     """The part of the server that data commands ask for."""

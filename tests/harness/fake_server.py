@@ -56,7 +56,7 @@ class FakeServer:
         self.notifications: Notifications
         self.pubsub = PubSub(lambda session: None, lambda: None)
         self.is_in_transaction = False
-        self.scripts = NoScripts()
+        self.scripts = self.functions = NoScripts()
         self.redis_replicas = NoReplicas()
         self.primary = NoPrimary()
         self.cluster: ClusterPort | None = None

@@ -4,6 +4,7 @@ import ctypes
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.commands.arguments import bounded_integer_argument
+from meridian_resp.commands.client import client_bytes
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.commands.server.information import process_figures
 from meridian_resp.errors import SYNTAX, CommandError
@@ -12,7 +13,6 @@ from meridian_resp.keyspace.values import Entry, live_bytes
 from meridian_resp.protocol.numbers import INT64_MAX
 from meridian_resp.protocol.replies import (
     OK,
-    ZERO,
     Double,
     Map,
     Reply,
@@ -85,7 +85,7 @@ def memory_usage(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "STATS", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
-    summary="Memory use by purpose.", complexity="O(1)", tips=PER_SHARD,
+    summary="Memory use by purpose.", complexity="O(N) for N clients and scripts", tips=PER_SHARD,
 )  # fmt: skip
 def memory_stats(context: Context, arguments: list[bytes]) -> Reply:
     """MEMORY STATS: Redis' fields as far as they have a meaning, and our own."""
@@ -96,14 +96,19 @@ def memory_stats(context: Context, arguments: list[bytes]) -> Reply:
     memtables = storage.memtable_bytes + storage.sealed_bytes
     dataset = min(cached + memtables, used)
     keys = sum([database.count for database in context.keyspace.databases])
+    sessions, cluster = list(context.server.sessions()), context.server.cluster
+    replicas_bytes = sum([client_bytes(one) for one in sessions if one.is_replica])
+    clients_bytes = sum([client_bytes(one) for one in sessions if not one.is_replica])
+    links = () if cluster is None else cluster.links()
     pairs: list[tuple[str, Reply]] = [
         ("peak.allocated", integer(peak)),
         ("total.allocated", integer(used)),
         ("replication.backlog", integer(context.server.redis_replicas.statistics().backlog_bytes)),
-        ("clients.slaves", ZERO),
-        ("cluster.links", ZERO),
-        ("lua.caches", ZERO),
-        ("functions.caches", ZERO),
+        ("clients.slaves", integer(replicas_bytes)),
+        ("clients.normal", integer(clients_bytes)),
+        ("cluster.links", integer(sum([link.send_buffer_allocated for link in links]))),
+        ("lua.caches", integer(context.server.scripts.source_bytes())),
+        ("functions.caches", integer(context.server.functions.source_bytes())),
     ]
     pairs += [
         (f"db.{database.index}", Map([

@@ -165,6 +165,7 @@ def test_links_are_maps() -> None:
     reply = runner.run("cluster links")
     assert reply.startswith(b"*1\r\n*12\r\n$9\r\ndirection\r\n$2\r\nto\r\n$4\r\nnode\r\n$40\r\n")
     assert b"$11\r\ncreate-time\r\n:1234\r\n$6\r\nevents\r\n$1\r\nr\r\n" in reply
+    assert b"cluster.links\r\n:10\r\n" in runner.run("memory stats")
 
 
 def test_failure_reports_are_one_or_none() -> None:

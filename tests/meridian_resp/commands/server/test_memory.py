@@ -1,5 +1,6 @@
 import pytest
 
+from meridian_resp.commands.client import SESSION_BYTES
 from meridian_resp.commands.server.memory import doctor_report
 from meridian_resp.session.statistics import ServerStatistics
 from storage import StorageStatistics
@@ -46,6 +47,17 @@ def test_stats_add_up() -> None:
     assert b"$4\r\ndb.2\r\n" in reply
     assert b"$4\r\ndb.1\r\n" not in reply
     assert runner.resp3().run("memory stats").startswith(b"%")
+
+
+def test_stats_count_the_buffers_of_clients_and_replicas_apart() -> None:
+    runner = ServerRunner()
+    client, replica = runner.new_session(), runner.new_session()
+    replica.is_replica = True
+    client.unparsed += bytes(100)
+    replica.unparsed += bytes(7)
+    reply = runner.run("memory stats")
+    assert b"clients.normal\r\n:%d\r\n" % (2 * SESSION_BYTES + 100) in reply
+    assert b"clients.slaves\r\n:%d\r\n" % (SESSION_BYTES + 7) in reply
 
 
 def test_memory_doctor_reports_each_kind_of_problem() -> None:
