@@ -289,7 +289,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "access-time",
         "OBJECT IDLETIME, OBJECT FREQ, TOUCH",
         "kept for each key in memory, set by reads and writes",
-        "IDLETIME counts from the last write, FREQ is refused, TOUCH only counts keys",
+        "IDLETIME counts from the last write, also with an LFU policy, where Redis refuses it. "
+        "FREQ is refused, and TOUCH only counts keys",
         "Keys are on disk. To record each read, every read would have to write.",
     ),
     KnownDifference(
