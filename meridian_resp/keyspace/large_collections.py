@@ -3,7 +3,7 @@
 **Drafts.** RENAME, COPY and the commands that store a result first write the elements under a new
 generation, called a *draft*. Clients cannot see the draft until the command writes the record of
 the key. Until then, a marker record keeps compaction from dropping the elements. The marker is
-deleted afterwards. If a crash prevents that, compaction reports the marker like an expired key.
+deleted afterwards. If a crash prevents that, the engine reports the marker like an expired key.
 
 **Removals.** A command that removes a long range only notes the range in the record of the key.
 The elements are then deleted in slices, and each slice updates the record of the key. Commands
@@ -31,7 +31,7 @@ from storage.records import Record, RecordType, encode_record
 
 if TYPE_CHECKING:
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
-    from meridian_resp.keyspace.jobs import Steps
+    from meridian_resp.keyspace.jobs import Job, Steps
 
 _FREED_ELEMENTS: Final = 1000
 #: If more than this many collections wait to be freed in slices, the oldest one is freed at once.
@@ -56,7 +56,8 @@ class LargeCollections:
     """The slow work on the collections of a node.
 
     Attributes:
-        drafts: storage keys of markers that must be deleted, with the names of their jobs.
+        drafts: storage keys of markers that must be deleted, with their jobs; None for a marker
+            that the engine has reported. A name would also match the next identical command.
         shortened: keys with a removed range whose elements may still be in storage.
         discarded: values that have left the cache and are not freed yet.
         spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.
@@ -64,7 +65,7 @@ class LargeCollections:
 
     def __init__(self, state: KeyspaceState) -> None:
         self._state = state
-        self.drafts: dict[bytes, Hashable] = {}
+        self.drafts: dict[bytes, Job | None] = {}
         self.shortened: dict[Place, None] = {}
         self.discarded: deque[Collection] = deque(maxlen=_DISCARDED_MAX)
         self.spare_disk_bytes = math.inf
@@ -85,7 +86,7 @@ class LargeCollections:
         generation = state.version = state.version + 1
         prefix = element_prefix(database.storage_key(key), generation)
         database.batch.put(prefix + DRAFT_MARKER, draft_marker(generation, state.now_ms))
-        self.drafts[prefix + DRAFT_MARKER] = job_name
+        self.drafts[prefix + DRAFT_MARKER] = state.jobs.by_name[job_name]
         state.written_bytes += len(value) * (len(key) + OVERHEAD_BYTES) + value.content_bytes
         size = value.content_bytes + len(value) * len(prefix)
         elements, length = value.records(), slice_length(len(value), size)
@@ -141,8 +142,8 @@ class LargeCollections:
             slices: how many it may do while many collections have a removed range.
         """
         state = self._state
-        for marker, job_name in list(self.drafts.items()):
-            if job_name not in state.jobs.by_name:
+        for marker, job in list(self.drafts.items()):
+            if job is None or job.is_stale:
                 del self.drafts[marker]
                 database = state.find_database(0, user_key_of(marker))
                 if database is not None:

@@ -19,7 +19,7 @@ from meridian_resp.types.sorted_sets import value as sorted_sets
 from meridian_resp.types.streams.ids import Timeline
 from meridian_resp.types.streams.value import GROUP_REMOVAL_PROTOCOL
 from storage import WriteBatch
-from storage.keys import SYSTEM_PREFIX, owner_of
+from storage.keys import DRAFT_MARKER, SYSTEM_PREFIX, element_prefix_of, owner_of
 from storage.records import encode_tombstone, is_tombstone
 from tests.harness.collection_model import parsed, use_small_limits
 from tests.harness.command_runner import CommandRunner
@@ -296,6 +296,21 @@ def test_compaction_reclaims_the_elements_of_replaced_collections(server: Server
     server.pass_s(2)
     server.reply("EXISTS s", "ZRANGESTORE z z 0 0")
     assert server.reclaim() == 10
+
+
+@pytest.mark.parametrize("command", ["COPY s r REPLACE", "SUNIONSTORE r s"])
+def test_a_repeated_command_does_not_keep_its_earlier_results(
+    server: Server, command: str
+) -> None:
+    before = len(server.elements())
+    for _ in range(3):
+        server.ask(server.slow, command)
+    assert not server.begin(server.slow, command)
+    server.keyspace.large.clean_up()
+    server.reactor.end_tick()
+    assert sum(key == element_prefix_of(key) + DRAFT_MARKER for key in server.elements()) == 1
+    server.finish(server.slow)
+    assert server.reclaim() == before + len(NAMES)
 
 
 def test_a_draft_survives_compaction_but_not_a_crash(server: Server) -> None:
