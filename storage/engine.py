@@ -19,6 +19,7 @@ engine runs on a simulated disk.
 import logging
 import time
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -38,12 +39,13 @@ from storage.disk_space import DiskSpace
 from storage.errors import WriteRefusedError
 from storage.filenames import LOCK, table_name
 from storage.group_logs import GroupLogs
-from storage.group_state import LiveKeyspaces
+from storage.group_state import LiveKeyspaces, is_live
 from storage.groups import Groups
 from storage.keeper import Keeper
-from storage.keys import SLOT_COUNT
+from storage.keys import SLOT_COUNT, keyspace_id_of
 from storage.options import MEGABYTE, StorageOptions
 from storage.os_files import OsFileSystem
+from storage.records import expiry_of, is_tombstone, version_of
 from storage.snapshots import Snapshots
 from storage.statistics import Durations, LevelStatistics, StorageStatistics
 from storage.store import Store, random_salt
@@ -135,7 +137,7 @@ class Engine:
         compactor = self._compactor = Compactor(
             options, tables, executor, installer, clock, sync, live_keyspaces=self._live_keyspaces,
             room_bytes=self._compaction_room_bytes, on_expired=self._note_expired,
-            on_compacted=self._note_compaction,
+            report_draft=partial(self._report_draft, clock), on_compacted=self._note_compaction,
         )  # fmt: skip
         self.space = DiskSpace(
             store, tables, compactor, groups.backlog, flushed, run_blocking, self._used_keyspaces
@@ -567,6 +569,18 @@ class Engine:
     def _note_expired(self, expired: list[tuple[bytes, int]]) -> None:
         if self.on_expired is not None:
             self.on_expired(expired)
+
+    def _report_draft(self, unix_ms: Callable[[], int], marker: bytes) -> bool:
+        """Reports a draft marker if it has expired; returns whether it still exists."""
+        record, live = self.store.get(marker), self._used_keyspaces()
+        if record is None or is_tombstone(record):
+            return False
+        if live is not None and not is_live(live, keyspace_id_of(marker), marker, marker):
+            return False
+        expiry_ms = expiry_of(record)
+        if expiry_ms is not None and expiry_ms <= unix_ms():
+            self._note_expired([(marker, version_of(record))])
+        return True
 
     def _used_keyspaces(self) -> LiveKeyspaces | None:
         return self._live_keyspaces(with_manifest=False)

@@ -55,6 +55,7 @@ class Compactor:
 
     Args:
         live_keyspaces, on_expired: see `Engine`.
+        report_draft: see `GarbageFinder`.
         room_bytes: returns the disk space that a job may use.
         on_compacted: called after each compaction with its output level and duration in seconds.
 
@@ -81,10 +82,11 @@ class Compactor:
         live_keyspaces: Callable[[], LiveKeyspaces | None],
         room_bytes: Callable[[], int | None],
         on_expired: Callable[[list[tuple[bytes, int]]], None],
+        report_draft: Callable[[bytes], bool],
         on_compacted: Callable[[int, float], None],
     ) -> None:
         self.wakeup = Wakeup()
-        self.garbage = GarbageFinder(tables, self.wakeup)
+        self.garbage = GarbageFinder(tables, self.wakeup, report_draft)
         self.live_keyspaces = live_keyspaces
         self._on_expired = on_expired
         self._on_compacted = on_compacted

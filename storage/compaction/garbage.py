@@ -10,6 +10,9 @@ reported in two cases:
 * Its tombstones delete most of the sample below it. It is then merged into the next level. The
   tables of level 0 count together.
 
+A table may also begin or end with an element of a draft. If that is abandoned, no merge may ever
+come across its marker. So the marker is reported too, again and again until it is deleted.
+
 `GarbageFinder` sees only flushed deletions. `deleted_tables` shows when a flush is useful.
 
 The results are only hints: the merge decides which records it drops.
@@ -22,12 +25,12 @@ import trio
 
 from storage.errors import CorruptionError
 from storage.group_state import LiveKeyspaces, is_live
-from storage.keys import DRAFT_MARKER, element_prefix, keyspace_id_of, owner_of
+from storage.keys import DRAFT_MARKER, element_prefix, element_prefix_of, keyspace_id_of, owner_of
 from storage.records import generation_of, is_tombstone
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from storage.memtable import Memtable
     from storage.sstable.metadata import TableMetadata
@@ -37,6 +40,9 @@ if TYPE_CHECKING:
 _PAUSE_S: Final = 0.02
 #: Keys in the sample of one table. Each is looked up in every table whose tombstones count.
 _SAMPLES_MAX: Final = 32
+#: While the tables have a draft, they are checked at least this often. A report has no effect
+#: before the marker expires, or on a node that does not lead its key.
+_DRAFT_INTERVAL_S: Final = 30.0
 
 
 def deleted_tables(
@@ -44,7 +50,8 @@ def deleted_tables(
 ) -> list[TableMetadata]:
     """Returns the tables whose first and last record are deleted. Reads no file.
 
-    A record counts if the memtable deletes it or its collection, or if `live` lacks its keyspace.
+    A record counts if the memtable deletes it, its collection or the marker of its draft, or if
+    `live` lacks its keyspace.
     """
 
     def is_deleted(table: TableMetadata, key: bytes) -> bool:
@@ -53,9 +60,12 @@ def deleted_tables(
             return True
         if (record := memtable.get(key)) and is_tombstone(record):
             return True
-        if (owner := owner_of(key)) and (metadata := memtable.get(owner)):
+        if not (owner := owner_of(key)):
+            return False
+        if metadata := memtable.get(owner):
             return not key.startswith(element_prefix(owner, generation_of(metadata)))
-        return False
+        marker = memtable.get(element_prefix_of(key) + DRAFT_MARKER)
+        return marker is not None and is_tombstone(marker)
 
     return [t for t in tables if is_deleted(t, t.smallest) and is_deleted(t, t.largest)]
 
@@ -63,24 +73,32 @@ def deleted_tables(
 class GarbageFinder:
     """Checks the tables of one engine after they have changed.
 
+    Args:
+        report_draft: called with the key of a draft marker; returns whether it still exists.
+
     Attributes:
         wakeup: ring it after a flush or a compaction.
         to_rewrite, to_merge: numbers of the reported tables. The compactor removes them.
     """
 
-    def __init__(self, tables: TableSet, found: Wakeup) -> None:
+    def __init__(
+        self, tables: TableSet, found: Wakeup, report_draft: Callable[[bytes], bool]
+    ) -> None:
         self.wakeup = Wakeup()
         self.to_rewrite: set[int] = set()
         self.to_merge: set[int] = set()
         self._tables = tables
         self._found = found
+        self._report_draft = report_draft
+        self._has_draft = False
 
     async def run(self) -> None:
         while True:
             await self.check_tables()
-            await self.wakeup.wait()
+            await self.wakeup.wait(_DRAFT_INTERVAL_S if self._has_draft else None)
 
     async def check_tables(self) -> None:
+        self._has_draft = False
         for level, tables in enumerate(self._tables.version.levels):
             for table in tables:
                 if table.tombstones or owner_of(table.smallest) or owner_of(table.largest):
@@ -94,9 +112,16 @@ class GarbageFinder:
         if table.tombstones and self._deletes_most(level, table):
             self.to_merge.add(table.number)
             self._found.ring()
-        elif level and any(self._is_unused(table, key) for key in (table.smallest, table.largest)):
-            self.to_rewrite.add(table.number)
-            self._found.ring()
+            return
+        for key in table.smallest, table.largest:
+            if not self._lacks_collection(table, key):
+                continue
+            marker = element_prefix_of(key) + DRAFT_MARKER
+            if self._live_record(marker) is not None:
+                self._has_draft |= self._report_draft(marker)
+            elif level:
+                self.to_rewrite.add(table.number)
+                self._found.ring()
 
     def _deletes_most(self, level: int, table: TableMetadata) -> bool:
         version, keys = self._tables.version, list[bytes]()
@@ -115,8 +140,8 @@ class GarbageFinder:
         ]
         return 2 * len(deleted) > len(sample)
 
-    def _is_unused(self, table: TableMetadata, key: bytes) -> bool:
-        """Returns whether a merge drops this key for its generation (`merge._Generations`)."""
+    def _lacks_collection(self, table: TableMetadata, key: bytes) -> bool:
+        """Returns whether a merge drops this key, unless it belongs to a draft."""
         owner = owner_of(key)
         if not owner:
             return False
@@ -124,9 +149,7 @@ class GarbageFinder:
         if metadata and generation_of(metadata) == int.from_bytes(prefix[len(owner) :]):
             return False
         record = self._tables.table(table.number).get(key)
-        if record is None or is_tombstone(record):
-            return False
-        return self._live_record(prefix + DRAFT_MARKER) is None
+        return record is not None and not is_tombstone(record)
 
     def _live_record(self, key: bytes) -> bytes | None:
         for table in self._tables.version.candidates(key):

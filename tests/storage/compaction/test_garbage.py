@@ -34,6 +34,7 @@ ELEMENT = encode_record(Record(1, VALUE, RecordType.ELEMENT))
 ELEMENTS = [(element_key(KEY, 1, 1, index.to_bytes(4)), ELEMENT) for index in range(2000)]
 STRINGS = [(metadata_key(1, b"%d" % index), encode_string(1, VALUE)) for index in range(2000)]
 HEADER = KEY, encode_record(Record(1, type=RecordType.LIST, generation=1))
+MARKER = element_prefix(KEY, 1) + DRAFT_MARKER
 
 
 def new_engine(strategy: CompactionStrategy) -> Engine:
@@ -110,6 +111,36 @@ async def test_idle_engine_frees_a_collection_that_was_changed_and_then_deleted(
     short = encode_record(Record(2, b"done", RecordType.ELEMENT))
     changes = [(table.largest, short) for table in engine._table_set.version.tables()]
     assert await idle(engine, autojump_clock, [*changes, (KEY, encode_tombstone(3))]) < full / 10
+
+
+def draft(expiry_ms: int) -> list[tuple[bytes, bytes]]:
+    marker = encode_record(Record(1, type=RecordType.ELEMENT, expiry_ms=expiry_ms))
+    return [(MARKER, marker), *ELEMENTS]
+
+
+async def test_idle_engine_reports_an_abandoned_draft_until_its_marker_is_deleted(
+    engine: Engine, autojump_clock: MockClock
+) -> None:
+    """A follower ignores the reports, and may become the leader later."""
+    full, reported = await write(engine, autojump_clock, draft(1)), list[tuple[bytes, int]]()
+    engine.on_expired = reported.extend
+    assert await idle(engine, autojump_clock, []) == full
+    assert set(reported) == {(MARKER, 1)}
+    reported.clear()
+    assert await idle(engine, autojump_clock, [(MARKER, encode_tombstone(2))]) < full / 10
+    assert not reported
+
+
+@pytest.mark.parametrize(("expiry_ms", "keyspace"), [(1 << 62, 1), (1, 2)])
+async def test_a_draft_is_not_reported_before_its_expiry_or_in_a_deleted_keyspace(
+    engine: Engine, autojump_clock: MockClock, expiry_ms: int, keyspace: int
+) -> None:
+    await write(engine, autojump_clock, draft(expiry_ms))
+    reported = list[tuple[bytes, int]]()
+    engine.on_expired, engine.live_keyspaces = reported.extend, lambda: frozenset({keyspace})
+    async with engine._compactor.lock:  # keeps the tables of a deleted keyspace
+        await trio.sleep(120)
+    assert not reported
 
 
 async def test_idle_engine_frees_deleted_strings(
@@ -194,7 +225,7 @@ async def test_the_tombstones_of_several_tables_add_up(
     assert await write(engine, autojump_clock, tombstones, batch_size=667) < full / 2
 
 
-@pytest.mark.parametrize("first", [HEADER, (element_prefix(KEY, 1) + DRAFT_MARKER, ELEMENT)])
+@pytest.mark.parametrize("first", [HEADER, (MARKER, ELEMENT)])
 async def test_live_data_is_not_rewritten(
     engine: Engine, autojump_clock: MockClock, first: tuple[bytes, bytes]
 ) -> None:
