@@ -95,7 +95,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "bytes of jemalloc",
         "estimates of the bytes a key takes in memory. MEMORY STATS lacks fields such as "
         "`startup.allocated` and those of the allocator. Its `lua.caches` and "
-        "`functions.caches` count source code, and `cluster.links` counts the send buffers",
+        "`functions.caches` count source code, and `cluster.links` counts unsent bytes",
         "Meridian uses another allocator and other representations of values.",
     ),
     KnownDifference(

@@ -85,7 +85,8 @@ def memory_usage(context: Context, arguments: list[bytes]) -> Reply:
 
 @command(
     "STATS", container="memory", arity=2, group=Group.SERVER, since="4.0.0",
-    summary="Memory use by purpose.", complexity="O(N) for N clients and scripts", tips=PER_SHARD,
+    summary="Memory use by purpose.", tips=PER_SHARD,
+    complexity="O(N) for N scripts, clients and their waiting commands",
 )  # fmt: skip
 def memory_stats(context: Context, arguments: list[bytes]) -> Reply:
     """MEMORY STATS: Redis' fields as far as they have a meaning, and our own."""
