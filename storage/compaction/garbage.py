@@ -7,11 +7,12 @@ The first and last keys of the tables serve as a sample of the data, weighted by
 reported in two cases:
 
 * It begins or ends with an element of a deleted collection. It is then rewritten in its level.
+  A table of level 0 must contain nothing else, because that level is merged as a whole.
 * Its tombstones delete most of the sample below it. It is then merged into the next level. The
   tables of level 0 count together.
 
-A table may also begin or end with an element of a draft. If that is abandoned, no merge may ever
-come across its marker. So the marker is reported too, again and again until it is deleted.
+A table may also begin or end with an element of a draft. Compaction might never read the marker of
+an abandoned draft, so the marker is reported until it is deleted.
 
 `GarbageFinder` sees only flushed deletions. `deleted_tables` shows when a flush is useful.
 
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 _PAUSE_S: Final = 0.02
 #: Keys in the sample of one table. Each is looked up in every table whose tombstones count.
 _SAMPLES_MAX: Final = 32
-#: While the tables have a draft, they are checked at least this often. A report has no effect
+#: While a table contains a draft, the check runs at least this often. A report has no effect
 #: before the marker expires, or on a node that does not lead its key.
 _DRAFT_INTERVAL_S: Final = 30.0
 
@@ -119,7 +120,7 @@ class GarbageFinder:
             marker = element_prefix_of(key) + DRAFT_MARKER
             if self._live_record(marker) is not None:
                 self._has_draft |= self._report_draft(marker)
-            elif level:
+            elif level or element_prefix_of(table.smallest) == element_prefix_of(table.largest):
                 self.to_rewrite.add(table.number)
                 self._found.ring()
 

@@ -37,14 +37,14 @@ HEADER = KEY, encode_record(Record(1, type=RecordType.LIST, generation=1))
 MARKER = element_prefix(KEY, 1) + DRAFT_MARKER
 
 
-def new_engine(strategy: CompactionStrategy) -> Engine:
+def new_engine(strategy: CompactionStrategy, level0_tables: int = 2) -> Engine:
     options = StorageOptions(
         "sim",
         compaction=strategy,
         segment_bytes_override=1 << 16,
         table_bytes_override=1 << 14,
         level1_bytes_override=1 << 16,
-        level0_compaction_tables=2,
+        level0_compaction_tables=level0_tables,
         workers=0,
         compaction_throughput_mb=0,
     )
@@ -129,6 +129,17 @@ async def test_idle_engine_reports_an_abandoned_draft_until_its_marker_is_delete
     reported.clear()
     assert await idle(engine, autojump_clock, [(MARKER, encode_tombstone(2))]) < full / 10
     assert not reported
+
+
+@pytest.mark.parametrize("strategy", CompactionStrategy)
+async def test_idle_engine_frees_an_abandoned_draft_in_level_0(
+    nursery: trio.Nursery, autojump_clock: MockClock, strategy: CompactionStrategy
+) -> None:
+    engine = new_engine(strategy, level0_tables=4)
+    await nursery.start(engine.run)
+    full = await write(engine, autojump_clock, draft(1)[:400], batch_size=200)
+    assert engine.statistics().levels[0].tables == 2
+    assert await idle(engine, autojump_clock, [(MARKER, encode_tombstone(2))]) < full / 10
 
 
 @pytest.mark.parametrize(("expiry_ms", "keyspace"), [(1 << 62, 1), (1, 2)])
