@@ -146,8 +146,8 @@ class GarbageFinder:
         owner = owner_of(key)
         if not owner:
             return False
-        prefix, metadata = key[: len(owner) + 8], self._live_record(owner)
-        if metadata and generation_of(metadata) == int.from_bytes(prefix[len(owner) :]):
+        metadata = self._live_record(owner)
+        if metadata and key.startswith(element_prefix(owner, generation_of(metadata))):
             return False
         record = self._tables.table(table.number).get(key)
         return record is not None and not is_tombstone(record)
