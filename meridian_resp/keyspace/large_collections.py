@@ -57,7 +57,7 @@ class LargeCollections:
 
     Attributes:
         drafts: storage keys of markers that must be deleted, with their jobs; None for a marker
-            that the engine has reported. A name would also match the next identical command.
+            that the engine has reported. Job names would not do: identical commands share one.
         shortened: keys with a removed range whose elements may still be in storage.
         discarded: values that have left the cache and are not freed yet.
         spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.

@@ -7,7 +7,8 @@ The first and last keys of the tables serve as a sample of the data, weighted by
 reported in two cases:
 
 * It begins or ends with an element of a deleted collection. It is then rewritten in its level.
-  A table of level 0 must contain nothing else, because that level is merged as a whole.
+  Level 0 is merged into level 1 as a whole, so a table there counts only if all its records are
+  elements of that collection.
 * Its tombstones delete most of the sample below it. It is then merged into the next level. The
   tables of level 0 count together.
 

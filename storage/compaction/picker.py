@@ -111,6 +111,7 @@ def free_garbage(
 ) -> CompactionJob | None:
     """Returns the job that merges a table into the next level, or else rewrites it in its own.
 
+    For a table of level 0, the job always merges that whole level into level 1.
     None if the table is gone, or has no level below it to merge with. No table may be busy.
     """
     found = version.find(number)
