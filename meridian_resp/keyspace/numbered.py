@@ -39,10 +39,7 @@ from meridian_resp.keyspace.system_records import (
 )
 from meridian_resp.keyspace.values import OVERHEAD_BYTES
 from storage import StorageError, WriteBatch
-from storage.keys import (
-    is_system_key,
-    parse_key,
-)
+from storage.keys import is_system_key, owner_of, parse_key
 from storage.records import version_of
 
 #: How many milliseconds of versions are reserved in advance.
@@ -232,11 +229,15 @@ class NumberedDatabases:
         a position that is older than the ceiling does not describe the data.
         """
         is_own = self.takes_own_writes and self._restore_position not in self._undo
-        if is_own and not position.has_own_writes:
+        if is_own and not position.has_own_writes and not self._has_only_drafts():
             position = msgspec.structs.replace(position, has_own_writes=True)
             self.set_position(position)
         if self._state.version >= self.ceiling:
             self.set_position(position)
+
+    def _has_only_drafts(self) -> bool:
+        """A change that clients can see also writes the record of its key, or a system record."""
+        return all(owner_of(key) for key, _ in self.batch.entries)
 
     def _restore_position(self) -> None:
         self.position = self._stored_position

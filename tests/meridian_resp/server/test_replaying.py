@@ -187,6 +187,34 @@ async def test_a_write_of_a_client_is_stored_with_the_position(command: str) -> 
     assert position and position.has_own_writes
 
 
+async def test_the_drafts_of_a_primary_are_no_writes_of_clients() -> None:
+    replica = await with_old_data()
+    replica.ask("CONFIG SET replica-read-only no")
+    await replica.load(new_keys(), b"new", 2)
+    await replica.apply("COPY large copy", "RENAME copy other")
+    replica.server.node.expiry._try_cycle()  # deletes the markers
+    assert replica.ask("SCARD other") == b":3000\r\n"
+    assert not replica.server.node.keyspace.large.drafts
+    position = Replica(replica.server.files.process_clone()).numbered.position
+    assert position and not position.has_own_writes
+
+
+@pytest.mark.parametrize(
+    "command", ["COPY large copy", "SADD large new", "HSET hash 7 8", "LSET list 7 8"]
+)
+async def test_a_write_of_a_client_to_a_large_collection_is_stored_with_the_position(
+    command: str,
+) -> None:
+    replica, numbers = await with_old_data(), " ".join(map(str, range(3000)))
+    replica.ask("CONFIG SET replica-read-only no")
+    await replica.apply(f"SADD large {numbers}", f"RPUSH list {numbers}")
+    await replica.apply("HSET hash " + " ".join(f"{one} 0" for one in range(3000)))
+    assert replica.numbered.position and not replica.numbered.position.has_own_writes
+    assert not replica.ask(command).startswith(b"-")
+    position = Replica(replica.server.files.process_clone()).numbered.position
+    assert position and position.has_own_writes
+
+
 async def test_a_write_of_a_client_between_two_slices_stays_in_the_position() -> None:
     replica = await with_old_data()
     replica.ask("CONFIG SET replica-read-only no")
