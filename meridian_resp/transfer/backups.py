@@ -291,7 +291,12 @@ def _marker_key(context: Context, key: bytes, draft: int) -> bytes:
 
 
 def _has_draft(context: Context, key: bytes, draft: int) -> bool:
-    record = context.database.newest_record(_marker_key(context, key, draft))
+    """Commands such as COPY write markers too, which remain for a while after the command."""
+    marker, live = _marker_key(context, key, draft), context.database.peek(key)
+    is_in_use = isinstance(live, Entry) and live.generation == draft
+    if is_in_use or context.keyspace.large.drafts.get(marker) is not None:
+        return False
+    record = context.database.newest_record(marker)
     return record is not None and not is_tombstone(record)
 
 

@@ -9,7 +9,8 @@ import pytest
 
 from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Element
-from storage.keys import metadata_key
+from meridian_resp.keyspace.value_records import named_element
+from storage.keys import metadata_key, parse_key
 from storage.records import HEADER_BYTES, Record, RecordType, decode_record, encode_record
 from tests.harness.command_runner import START_MS, CommandRunner
 from tests.harness.on_disk import keep_on_disk
@@ -178,3 +179,25 @@ def test_a_key_is_not_created_from_elements_that_were_undone() -> None:
     )
     assert replies.startswith(b"-ERR undone\r\n-ERR") and b"999 elements" in replies
     assert server.ask(client, "EXISTS k") == b":0\r\n"
+
+
+@pytest.mark.parametrize("moment", ["during", "after", "after a crash"])
+def test_elements_cannot_be_restored_into_the_result_of_a_copy(moment: str) -> None:
+    server = SimulatedServer().open()
+    client, other = server.connect(), server.connect()
+    server.ask(client, "HSET k " + " ".join(f"{one} 0" for one in range(20_000)))
+    client.send(request("COPY", "k", "copy"))
+    while not (drafts := server.node.keyspace.large.drafts):
+        server.tick()
+    generation = parse_key(next(iter(drafts))).generation
+    assert not client.take()
+    if moment != "during":
+        server.step()
+    if moment == "after a crash":
+        server = SimulatedServer(files=server.files.process_clone()).open()
+        other = server.connect()
+    element = named_element(b"7", b"9")
+    restore = request("MERIDIAN", "RESTORE-ELEMENTS", "copy", generation, *element)
+    assert server.ask(other, restore).startswith(b"-ERR The elements that were sent")
+    restarted = SimulatedServer(files=server.files.process_clone()).open()
+    assert restarted.ask(restarted.connect(), "HGET copy 7") == b"$1\r\n0\r\n"
