@@ -229,14 +229,14 @@ class NumberedDatabases:
         a position that is older than the ceiling does not describe the data.
         """
         is_own = self.takes_own_writes and self._restore_position not in self._undo
-        if is_own and not position.has_own_writes and not self._has_only_drafts():
+        if is_own and not position.has_own_writes and not self._has_only_elements():
             position = msgspec.structs.replace(position, has_own_writes=True)
             self.set_position(position)
         if self._state.version >= self.ceiling:
             self.set_position(position)
 
-    def _has_only_drafts(self) -> bool:
-        """A change that clients can see also writes the record of its key, or a system record."""
+    def _has_only_elements(self) -> bool:
+        """Such a batch changes only drafts. A visible change also writes another record."""
         return all(owner_of(key) for key, _ in self.batch.entries)
 
     def _restore_position(self) -> None:

@@ -187,7 +187,7 @@ async def test_a_write_of_a_client_is_stored_with_the_position(command: str) -> 
     assert position and position.has_own_writes
 
 
-async def test_the_drafts_of_a_primary_are_no_writes_of_clients() -> None:
+async def test_the_drafts_of_a_primary_are_not_writes_of_clients() -> None:
     replica = await with_old_data()
     replica.ask("CONFIG SET replica-read-only no")
     await replica.load(new_keys(), b"new", 2)
