@@ -248,6 +248,41 @@ def test_evictions_fail_a_restore(
     assert "the server has evicted" in capsys.readouterr().err
 
 
+def test_a_restored_list_with_an_unfinished_trim_is_not_evicted_unnoticed(
+    single: redis.Redis, evicting: Callable[[], object], tmp_path: Path, capsys: Capture
+) -> None:
+    with running(tmp_path / "source") as source, client_of(source.port) as client:
+        client.rpush("list", *[bytes(1000)] * 3000)
+        for _ in range(10):
+            client.rpush("list", *[b"x"] * 10_000)
+        client.ltrim("list", 0, 2999)  # the kill interrupts the deletion of the rest
+    with running(tmp_path / "source") as source, client_of(source.port) as client:
+        assert ctl(client, "backup", tmp_path / "b") == 0
+    evicting()
+    assert ctl(single, "restore", tmp_path / "b") == 1
+    assert "the server has evicted 1 key" in capsys.readouterr().err
+    single.config_set("maxmemory", "20mb")
+    assert ctl(single, "restore", tmp_path / "b") == 0
+    assert single.lrange("list", 0, -1) == [bytes(1000)] * 3000
+
+
+@pytest.mark.parametrize(("saving", "loading"), [("backup", "restore"), ("export", "import")])
+def test_a_cluster_that_evicts_gets_no_keys(
+    nodes: list[ClusterProcess], tmp_path: Path, capsys: Capture, saving: str, loading: str
+) -> None:
+    with emptied(nodes[0].port) as client:
+        client.set("key", "value")
+        assert ctl(client, saving, tmp_path / "saved") == 0
+        client.flushall()
+        client.config_set("maxmemory", "2mb", "maxmemory-policy", "allkeys-lru")
+        try:
+            assert ctl(client, loading, tmp_path / "saved") == 1
+        finally:
+            client.config_set("maxmemory", 0, "maxmemory-policy", "noeviction")
+        assert "may evict keys unnoticed" in capsys.readouterr().err
+        assert not client.exists("key")
+
+
 def test_a_server_that_evicts_does_not_follow(
     single: redis.Redis, evicting: Callable[[], object], capsys: Capture
 ) -> None:

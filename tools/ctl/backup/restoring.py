@@ -11,7 +11,10 @@ import attrs
 
 from cluster.metadata.libraries import CODE_BYTES_MAX
 from cluster.slots import SlotSet
+from meridian_resp.keyspace.collection import Unloaded
 from meridian_resp.search.definitions import decode_stored
+from meridian_resp.transfer.restored import checked_value
+from meridian_resp.types import collection_classes
 from storage.errors import CorruptionError
 from storage.keys import element_prefix, keyspace_id_of, slot_of, user_key_of
 from storage.records import HEADER_BYTES, generation_of
@@ -126,6 +129,7 @@ class Restoring:
         self._server = server
         self._directory = directory
         self._manifest = manifest
+        self._collections = collection_classes()
         self._ticker = Ticker(server.pace)
         #: The requests that are not sent yet, by database.
         self._batch: dict[int, list[Request]] = {}
@@ -212,6 +216,17 @@ class Restoring:
             self._flush()  # a key must not appear before all of its elements are confirmed
         key.size_bytes += len(key.record)
         self._queue(key, _KEY, key.record)
+        if self._server.may_evict and key.prefix and self._has_unfinished_trim(key.record):
+            # Such a key counts towards maxmemory only once it is loaded. The evictions that this
+            # causes must happen before the restore reports success.
+            self._flush()
+            self._select(key.database)
+            self._server.call("OBJECT", "ENCODING", key.name)
+
+    def _has_unfinished_trim(self, record: bytes) -> bool:
+        live = checked_value(record, self._collections)
+        value = live if isinstance(live, bytes) else live.value
+        return isinstance(value, Unloaded) and bool(value.summary.removals)
 
     def _queue(self, key: _Key, name: bytes, *record: bytes) -> None:
         if self._batch_requests >= _BATCH_REQUESTS or self._batch_bytes >= _BATCH_BYTES:

@@ -229,11 +229,7 @@ def _target(
                 raise Failure("the server already has functions; --replace allows that")
             if manifest.indexes and as_list(server.call("FT._LIST")):
                 raise Failure("the server already has indexes; --replace allows that")
-        if server.is_cluster and server.may_evict:
-            raise Failure(
-                "other nodes may evict keys unnoticed. Set maxmemory-policy to noeviction on all"
-                " nodes for the time of the restore"
-            )
+        server.require_visible_evictions("restore")
         yield server
 
 

@@ -242,6 +242,7 @@ def _target(
                 "the server may evict keys that later commands change. Set maxmemory-policy to"
                 " noeviction for the time of --follow"
             )
+        server.require_visible_evictions("import")
         yield server
 
 

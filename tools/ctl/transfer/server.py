@@ -214,6 +214,14 @@ class Server:
             )
         return SLOT_COUNT - int(fields["cluster_slots_assigned"])
 
+    def require_visible_evictions(self, task: str) -> None:
+        """Raises Failure if `evicted_keys` could miss some. `task` is named in the message."""
+        if self.is_cluster and self.may_evict:
+            raise Failure(
+                "other nodes or workers may evict keys unnoticed. Set maxmemory-policy to"
+                f" noeviction on all nodes for the time of the {task}"
+            )
+
     def evicted_keys(self) -> int:
         """Returns the number of evictions. In a cluster, it counts only those of this node."""
         return int(self.info("stats")["evicted_keys"])
