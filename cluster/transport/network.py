@@ -9,6 +9,7 @@ import logging
 import os
 import socket
 from collections.abc import Iterable
+from contextlib import suppress
 
 from cluster.transport.options import TransportOptions
 from cluster.transport.poller import READABLE, Connection, PeerListener, Poller
@@ -16,6 +17,11 @@ from cluster.transport.poller import READABLE, Connection, PeerListener, Poller
 _KEEPALIVE_IDLE_S = 10
 _KEEPALIVE_INTERVAL_S = 5
 _KEEPALIVE_PROBES = 3
+#: An option of Linux 6.15 that the module `socket` lacks.
+_TCP_RTO_MAX_MS = 44
+#: The longest delay between retransmissions. Without a limit it doubles during an outage, and a
+#: link stays silent for as long again. With a lower one, TCP would give up before `silence_s`.
+_RETRANSMISSION_MAX_MS = 2000
 #: Addresses reserved for documentation, which use the default route.
 _ANYWHERE, _ANYWHERE_IPV6 = "192.0.2.1", "2001:db8::1"
 _ANY_PORT = 9
@@ -196,6 +202,8 @@ def _tune(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_IDLE_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_INTERVAL_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
+    with suppress(OSError):  # an older kernel
+        connection.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, _RETRANSMISSION_MAX_MS)
 
 
 def listen_failure(

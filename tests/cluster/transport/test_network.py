@@ -1,8 +1,9 @@
+import os
 import select
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from random import Random
 
 import pytest
@@ -167,6 +168,19 @@ def test_connections_may_come_from_a_named_address() -> None:
     assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
     connection.close()
     listener.close()
+
+
+@pytest.mark.skipif(
+    not os.path.exists("/proc/sys/net/ipv4/tcp_rto_max_ms"), reason="it needs Linux 6.15"
+)
+def test_a_link_retransmits_soon_after_a_long_outage() -> None:
+    """An outage that shows the effect would take 14 s."""
+    tcp_rto_max_ms = 44
+    with closing(listen("127.0.0.1", 0)) as listener:
+        connection = SocketNetwork().dial("127.0.0.1", listener.port)
+        assert isinstance(connection, socket.socket)
+        with connection:
+            assert connection.getsockopt(socket.IPPROTO_TCP, tcp_rto_max_ms) <= 2000
 
 
 @pytest.mark.parametrize(
