@@ -2,16 +2,19 @@
 
 A notification, or a message of a transaction or script, may reveal changes. It waits until the
 changes of its tick are committed, and is dropped if they may be lost. The message of a transaction
-or script also waits for the changes of earlier ticks that it may have read.
+or script also waits until a majority has confirmed what it has read, unless its level is ONE.
 
 If a node reads more slowly than this one publishes, PUBLISH waits. It also waits while too much is
 queued behind a commit. Scripts, notifications and transactions from other nodes cannot wait, so a
 slow node misses messages once its queue is full.
 """
 
+import logging
 import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
+
+import attrs
 
 from cluster.transport.frames import FRAME_BYTES_MAX
 from cluster.transport.messages import Publications
@@ -27,6 +30,8 @@ if TYPE_CHECKING:
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.pubsub import Publication, PubSub
 
+logger = logging.getLogger(__name__)
+
 #: Size of the published messages in one message between nodes.
 PUBLICATION_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 _OVERHEAD_BYTES: Final = 16
@@ -34,8 +39,11 @@ _OVERHEAD_BYTES: Final = 16
 #: time for which other work has delayed them.
 _DELIVERY_MIN_S: Final = 0.005
 _DELIVERY_MAX_S: Final = 0.1
-#: Waiting publishers continue after this time if other messages keep a link or the queue full.
+#: Waiting publishers continue after this time if only later messages keep a link or queue full.
 _RESUME_AFTER_S: Final = 1.0
+#: How long the messages of an unknown node are kept. The map or gossip may be about to name it.
+_UNKNOWN_S: Final = 10.0
+_LOST: Final = "Published messages of the node at %s are lost: %s"
 
 
 class _Batch:
@@ -66,21 +74,24 @@ class Publishing:
         #: `PubSub.is_congested` at the end of the previous tick.
         self._was_congested = False
         self._resume_at = math.inf
+        #: Size of the messages that were queued while the publishers waited.
+        self._added_bytes = 0
 
     def take_tick(self, writes: list[Write], now: float) -> None:
         """Queues the messages of this tick. Must be called before its writes are appended."""
+        pubsub = self._pubsub
         if self._was_congested:
             self._resume_at = min(self._resume_at, now + _RESUME_AFTER_S)
-        pubsub = self._pubsub
+            self._added_bytes += pubsub.outgoing_bytes
         batch = _Batch(pubsub.outgoing, pubsub.outgoing_bytes, pubsub.outgoing_work)
         pubsub.outgoing, pubsub.outgoing_bytes, pubsub.outgoing_work = [], 0, 0
         self.batches.append(batch)
-        groups = [one.group for one in writes]
+        needs = [(one.group, one.group.majority) for one in writes]
         if clients := pubsub.transaction_clients:
-            groups += self._replicas.uncommitted_groups(clients)
+            needs += self._replicas.needs_of(clients)
             clients.clear()
-        if groups and any(one.awaits_commit for one in batch.messages):
-            self._replicas.core.wait(batch, [(group, group.majority) for group in groups])
+        if needs and any(one.awaits_commit for one in batch.messages):
+            self._replicas.core.wait(batch, needs)
         else:
             batch.release()
 
@@ -115,11 +126,12 @@ class Publishing:
         """Returns whether waiting publishers may continue now. Call it at the end of a tick."""
         pubsub, may_have_waited = self._pubsub, self._pubsub.is_congested
         backlog_bytes = max(self._port.publication_backlog_bytes(), pubsub.queued_bytes)
-        has_backlog = backlog_bytes > CONGESTED_BYTES
-        pubsub.is_congested = self._was_congested = has_backlog and now < self._resume_at
+        if now >= self._resume_at:
+            backlog_bytes -= self._added_bytes
+        pubsub.is_congested = self._was_congested = backlog_bytes > CONGESTED_BYTES
         if pubsub.is_congested:
             return False
-        self._resume_at = math.inf
+        self._resume_at, self._added_bytes = math.inf, 0
         return may_have_waited
 
     def _send(self, part: list[tuple[bool, bytes, bytes]]) -> None:
@@ -132,15 +144,29 @@ class Publishing:
                 port.send(endpoint, Publications(part))
 
 
+@attrs.define
+class _Unconfirmed:
+    """The messages from a link whose peer is not known to be a member."""
+
+    until: float
+    messages: list[tuple[bool, bytes, bytes]] = attrs.Factory(list)
+    size_bytes: int = 0
+    has_lost_some: bool = False
+
+
 class Receiving:
     """Delivers the messages of other nodes, for a limited time per tick.
 
     One read can have thousands of messages, each for many patterns and subscribers. If too many
     wait, their links are paused until all are delivered. That slows down the senders. Links are
     not paused sooner, because messages in socket buffers are lost if their sender stops.
+
+    A node that has just joined or restarted can publish before this node has heard of that. It
+    does not repeat its messages, so they are kept for a while.
     """
 
-    def __init__(self, pubsub: PubSub, monotonic: Callable[[], float]) -> None:
+    def __init__(self, port: ClusterPort, pubsub: PubSub, monotonic: Callable[[], float]) -> None:
+        self._port = port
         self._pubsub = pubsub
         self._monotonic = monotonic
         self.messages: deque[tuple[bool, bytes, bytes]] = deque()
@@ -148,11 +174,39 @@ class Receiving:
         self._taken_bytes = 0
         self._paused: set[PeerLink] = set()
         self._interrupted_at = math.inf
+        self._unconfirmed: dict[PeerLink, _Unconfirmed] = {}
 
     def take(self, link: PeerLink, publications: Publications) -> None:
-        self.messages.extend(publications.messages)
-        for _, channel, text in publications.messages:
-            self._taken_bytes += len(channel) + len(text) + _OVERHEAD_BYTES
+        if self._port.is_member(link.node, link.start):
+            if link in self._unconfirmed:
+                self._confirm(link)
+            self._queue(link, publications.messages)
+            return
+        kept = self._unconfirmed.setdefault(link, _Unconfirmed(self._monotonic() + _UNKNOWN_S))
+        if kept.size_bytes > CONGESTED_BYTES:
+            kept.has_lost_some = True
+        else:
+            kept.messages += publications.messages
+            kept.size_bytes += _size_of(publications.messages)
+
+    def check_senders(self, now: float) -> None:
+        """Queues the kept messages of nodes that have become known, and drops overdue ones."""
+        for link, kept in list(self._unconfirmed.items()):
+            if self._port.is_member(link.node, link.start):
+                self._confirm(link)
+            elif now > kept.until:
+                del self._unconfirmed[link]
+                logger.warning(_LOST, link.endpoint, "it is not a member, or has restarted since")
+
+    def _confirm(self, link: PeerLink) -> None:
+        kept = self._unconfirmed.pop(link)
+        self._queue(link, kept.messages)
+        if kept.has_lost_some:
+            logger.warning(_LOST, link.endpoint, "too many came before it was known as a member")
+
+    def _queue(self, link: PeerLink, messages: list[tuple[bool, bytes, bytes]]) -> None:
+        self.messages.extend(messages)
+        self._taken_bytes += _size_of(messages)
         if self._taken_bytes > CONGESTED_BYTES:
             link.is_paused = True
             self._paused.add(link)
@@ -169,3 +223,7 @@ class Receiving:
         self._taken_bytes, self._interrupted_at = 0, math.inf
         while self._paused:
             self._paused.pop().is_paused = False
+
+
+def _size_of(messages: list[tuple[bool, bytes, bytes]]) -> int:
+    return sum([len(channel) + len(text) + _OVERHEAD_BYTES for _, channel, text in messages])

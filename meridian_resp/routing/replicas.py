@@ -405,10 +405,10 @@ class Replicas:
 
     # --- the end of a tick ---
 
-    def uncommitted_groups(self, sessions: set[Session]) -> list[Group]:
-        """Returns the groups with uncommitted entries that the sessions used above level ONE."""
-        used = [group for one, _, (group, need) in self._uses if need != 1 and one in sessions]
-        return [group for group in dict.fromkeys(used) if group.log.waiting]
+    def needs_of(self, sessions: set[Session]) -> list[tuple[Group, int]]:
+        """Returns the groups that the sessions have used, each with at most a majority as need."""
+        used = dict.fromkeys([pair for one, _, pair in self._uses if one in sessions])
+        return [(group, 1 if need == 1 else group.majority) for group, need in used]
 
     def take_writes(self) -> list[Write]:
         """Returns what the commands of the tick have changed."""

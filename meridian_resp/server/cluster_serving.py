@@ -153,7 +153,7 @@ class ClusterServing:
         self.late_replies = late_replies
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
         self._publishing = Publishing(parts.port, self.replicas, pubsub)
-        self._receiving = Receiving(pubsub, monotonic)
+        self._receiving = Receiving(parts.port, pubsub, monotonic)
         self._output = output
         self._pubsub = pubsub
         self._settings = settings
@@ -322,6 +322,7 @@ class ClusterServing:
         self.connections.connect(self.routing.wanted, now)
         self.forwarding.check()
         self._feed.check(now)
+        self._receiving.check_senders(now)
         self.execution.retry_held()
         self.replicas.decline_if_refusing()
         self.health.log_changes(now)
@@ -430,7 +431,7 @@ class ClusterServing:
                 self._take(*received)
         elif isinstance(message, GroupConnection):
             self.connections.on_handshake(link, message, self._monotonic())
-        elif self._port.is_member(link.node, link.start):
+        else:
             self._receiving.take(link, message)
 
     def on_link_down(self, link: PeerLink) -> None:

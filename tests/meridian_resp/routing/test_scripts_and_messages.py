@@ -12,7 +12,7 @@ from trio.abc import Clock
 from cluster.transport.messages import Publications
 from meridian_resp.routing import publications
 from meridian_resp.session.pubsub import PubSub
-from tests.harness.fake_cluster import node_id
+from tests.harness.fake_cluster import FakeCluster, node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import follow
@@ -398,7 +398,8 @@ async def test_many_publishers_in_one_tick_take_turns(autojump_clock: Clock) -> 
 async def test_scripts_that_keep_a_link_congested_do_not_starve_publishers(
     servers: JoinedServers, autojump_clock: Clock
 ) -> None:
-    publisher, script = servers.connect(1), "return redis.call('publish', 'other', 1)"
+    publisher = servers.connect(1)
+    script = "return redis.call('publish', 'other', ('x'):rep(2e6))"
     servers[1].cluster.backlog_bytes = 5 << 20
     await publisher.ask("PUBLISH news first")
     for _ in range(2):
@@ -408,6 +409,59 @@ async def test_scripts_that_keep_a_link_congested_do_not_starve_publishers(
         await servers.ask(1, request("EVAL", script, 0))
         await trio.sleep(2)
         assert await publisher.take() == [0]
+
+
+async def test_a_few_notifications_do_not_let_publishers_overrun_a_slow_node(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    publisher = servers.connect(1)
+    servers[1].cluster.backlog_bytes = 5 << 20
+    await publisher.ask("CONFIG SET notify-keyspace-events E$", "PUBLISH news first")
+    publisher.send("PUBLISH news later")
+    for _ in range(5):
+        await servers.ask(1, f"SET {A} 1")
+        await trio.sleep(1)
+    assert await publisher.take() == []
+    servers[1].cluster.backlog_bytes = 0
+    assert await publisher.replies(1) == [0]
+
+
+@pytest.mark.parametrize("unknown_s", [0, 5, 60])
+async def test_the_messages_of_a_new_member_wait_until_it_is_known(
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    unknown_s: float,
+) -> None:
+    subscriber = servers.connect(4)
+    await subscriber.ask("SUBSCRIBE news")
+    with monkeypatch.context() as patch:
+        patch.setattr(servers[4].cluster, "is_member", lambda node, start: node != node_id(1))
+        await servers.ask(1, "PUBLISH news 0")
+        await servers.ask(1, "PUBLISH news 1")
+        await servers.ask(2, "PUBLISH news other")
+        await trio.sleep(unknown_s)
+        assert await subscriber.take() == [["message", "news", "other"]]
+    if unknown_s == 5:
+        assert len(await subscriber.replies(2)) == 2  # without a later message
+    await servers.ask(1, "PUBLISH news 2")
+    texts = [text for _, _, text in await subscriber.take()]
+    assert texts == (["2"] if unknown_s else ["0", "1", "2"])
+    assert ("is not a member" in caplog.text) == (unknown_s == 60)
+
+
+async def test_only_megabytes_of_messages_of_unknown_nodes_are_kept(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    subscriber, link = servers.connect(2), servers.links[1, 2].other
+    await subscriber.ask("SUBSCRIBE news")
+    with monkeypatch.context() as patch:
+        patch.setattr(servers[2].cluster, "is_member", lambda node, start: False)
+        for _ in range(20):
+            servers[2].serving.on_message(link, Publications([(False, b"news", bytes(10**6))]))
+    await trio.sleep(1)
+    assert len(await subscriber.take()) == 5
 
 
 async def test_messages_of_another_node_are_delivered_over_several_ticks(
@@ -440,6 +494,7 @@ def test_delivery_gets_more_time_between_long_ticks(other_s: float, delivered: i
     sent = Publications([(False, b"news", b"")] * 1000)
     paused_s = 0.0
     receiving = publications.Receiving(
+        FakeCluster(1),
         PubSub(lambda session: None, lambda: None),
         lambda: paused_s - len(receiving.messages) * 0.000999,
     )
@@ -574,6 +629,46 @@ async def test_a_script_publishes_only_committed_values(
     await reader.ask("PUBLISH news end")
     texts = [text for _, _, text in await subscriber.take()]
     assert texts == (["new", "end"] if is_committed else ["end"])
+
+
+@pytest.mark.parametrize("level", ["QUORUM", "LINEARIZABLE"])
+async def test_a_replaced_leader_publishes_no_stale_value(
+    servers: JoinedServers, autojump_clock: Clock, level: str
+) -> None:
+    """Server 1 is frozen and replaced. Afterwards, its messages reach only server 4."""
+    script = f"return redis.call('publish', 'news', redis.call('get', '{A}'))"
+    subscriber, reader = servers.connect(4), servers.connect(1)
+    await subscriber.ask("SUBSCRIBE news")
+    await reader.ask(f"SET {A} old", f"CONSISTENCY {level}")
+    await trio.sleep(0.5)
+    servers.held |= {(1, 2), (1, 3), (2, 1), (3, 1), (4, 1)}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(servers.pause, 1, 6)
+        await trio.sleep(5)
+        assert await servers.ask(2, f"SET {A} new") == "OK"
+        reader.send(request("EVAL", script, 1, A))
+    assert (await reader.replies(1))[0].startswith("NOQUORUM")
+    assert await subscriber.take() == []
+
+
+@pytest.mark.parametrize("level", ["ONE", "QUORUM"])
+async def test_an_undone_transaction_without_writes_publishes_nothing(
+    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, level: str
+) -> None:
+    """SHUTDOWN NOSAVE undoes the tick of a transaction whose script it ends."""
+    subscriber, client, context = servers.connect(2), servers.connect(1), servers[1].node.context
+    await subscriber.ask("SUBSCRIBE news")
+    await client.ask(f"CONSISTENCY {level}")
+    publish = context.server.pubsub.publish
+
+    def publish_and_undo(*arguments: Any, **options: Any) -> int:
+        context.keyspace.abandon_tick("MISCONF undone")
+        return publish(*arguments, **options)
+
+    monkeypatch.setattr(context.server.pubsub, "publish", publish_and_undo)
+    script = request("EVAL", "return 1", 1, A)
+    assert await client.ask("MULTI", "PUBLISH news text", script, "EXEC") == "MISCONF undone"
+    assert await subscriber.take() == []
 
 
 @pytest.mark.parametrize("number", [1, 4])
