@@ -49,6 +49,10 @@ NO_AUTH: Final = "NOAUTH Authentication required."
 WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
 NO_PROTOCOL: Final = "NOPROTO unsupported protocol version"
 EXEC_ABORT: Final = "EXECABORT Transaction discarded because of previous errors."
+AFTER_READ_FAILURE: Final = (
+    "ERR This command was not executed, because an earlier one of its transaction could not read"
+    " its data"
+)
 NESTED_MULTI: Final = "ERR MULTI calls can not be nested"
 EXEC_WITHOUT_MULTI: Final = "ERR EXEC without MULTI"
 DISCARD_WITHOUT_MULTI: Final = "ERR DISCARD without MULTI"

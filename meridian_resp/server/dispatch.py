@@ -40,14 +40,14 @@ from meridian_resp.session.outcomes import (
     with_last_arguments,
 )
 from meridian_resp.session.pubsub import is_for_subscribers
-from meridian_resp.session.registry import CommandSpec, Flag
+from meridian_resp.session.registry import WRITING, CommandSpec, Flag
 from meridian_resp.session.replies import (
     LastingReply,
     PendingReply,
     PushedMessage,
     transaction_reply,
 )
-from meridian_resp.session.reply_limit import UNCHECKED_BYTES, reply_bytes_max
+from meridian_resp.session.reply_limit import UNCHECKED_BYTES, may_drop, reply_bytes_max
 from meridian_resp.session.runnable import FORWARDED, Runnable, Runnables
 from meridian_resp.session.session import ReplyMode, Session
 from storage import StorageError
@@ -65,8 +65,6 @@ if TYPE_CHECKING:
 TURN_OUTPUT_BYTES_MAX: Final = 1 << 20
 #: Only replies larger than this count towards `TURN_OUTPUT_BYTES_MAX`.
 _BIG_REPLY_BYTES: Final = 16384
-#: A transaction never drops replies up to this size, because an error is not much shorter.
-_KEPT_REPLY_BYTES: Final = 256
 #: A long transaction must not make the followers of this node elect another leader.
 _COMMANDS_PER_KEEPALIVE: Final = 8
 #: Commands that MULTI does not queue.
@@ -619,13 +617,16 @@ class Dispatcher:
         """Runs the queued commands of a transaction in one batch; returns the reply of EXEC."""
         queue = session.queue or []
         session.queue = None
-        replies, size = [], 0
+        replies, size, read_failures = [], 0, self.accounting.read_failures
         for spec, given in queue:
             runnable = self._runnables.of(spec)
             level, arguments = split_level(given)
             outcome: Outcome
             if session.permissions and (why := refuse_queued(self._context, session, spec, given)):
                 outcome = self.accounting.count_error(why)
+            elif self.accounting.read_failures > read_failures and spec.flags & WRITING:
+                # It may delete data that the client was meant to get or to copy first.
+                outcome = self.accounting.count_error(errors.AFTER_READ_FAILURE)
             elif level:
                 outcome = self._at_level(session, runnable, arguments, level)
             else:
@@ -650,10 +651,7 @@ class Dispatcher:
     def _limit_reply(self, reply: bytes, total_bytes: int) -> bytes:
         """Replaces a long reply by an error if its transaction has exceeded the output limit."""
         limit = reply_bytes_max(self._context)
-        if total_bytes <= limit or len(reply) <= _KEPT_REPLY_BYTES:
-            return reply
-        # Keep a failure visible. Subclasses like LastingReply matter if the tick is undone.
-        if reply.startswith(b"-") or type(reply) is not bytes:
+        if total_bytes <= limit or not may_drop(reply):
             return reply
         return self.accounting.count_error(errors.reply_dropped(limit))
 

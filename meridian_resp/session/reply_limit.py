@@ -23,6 +23,8 @@ OPTION: Final = "client-output-buffer-limit"
 UNCHECKED_BYTES: Final = 1 << 20
 #: Half of the memory limit of scripts, because Lua needs room for twice the size of a reply.
 SCRIPT_REPLY_BYTES_MAX: Final = 128 << 20
+#: A transaction never drops replies up to this size, because an error is not much shorter.
+_KEPT_REPLY_BYTES: Final = 256
 
 
 def reply_bytes_max(context: Context) -> int:
@@ -42,6 +44,12 @@ def check_reply_size(size: int, limit: int) -> None:
     """Raises CommandError if `size` bytes exceed the result of `reply_bytes_max`."""
     if is_too_long(size, limit):
         raise CommandError(reply_too_long(limit, OPTION))
+
+
+def may_drop(reply: bytes) -> bool:
+    """Returns whether a transaction above the limit may replace this reply by an error."""
+    # Keep a failure visible. Subclasses like LastingReply matter if the tick is undone.
+    return len(reply) > _KEPT_REPLY_BYTES and type(reply) is bytes and not reply.startswith(b"-")
 
 
 def is_refused_in_script(reply: bytes) -> bool:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
+from random import Random
 from typing import Any
 
 import pytest
@@ -47,6 +48,28 @@ def unreadable(server: Server, key: bytes) -> Iterator[None]:
 
 def replies(server: Server, *commands: str) -> list[Any]:
     return parsed(server.ask(server.client, *commands))
+
+
+@pytest.mark.parametrize("reading", ["LRANGE queue 0 -1", "COPY queue archive"])
+def test_a_transaction_does_not_delete_what_it_could_not_read(reading: str) -> None:
+    before, random = Server(), Random(1)
+    before.reply("RPUSH queue " + " ".join(random.randbytes(20).hex() for _ in range(5000)))
+    trio.run(before.compact)
+    files = before.files.process_clone()
+    (name,) = [name for name in files.names() if name.endswith(".sst")]
+    at = files.size(name) // 4
+    intact = files.read(name, at, 6)
+    files.open_append(name).write_at(at, b"damage")
+    server = Server(files)
+    first, failed, skipped, last = server.reply(
+        "MULTI", "INCR count", reading, "DEL queue", "GET count", "EXEC"
+    )
+    assert "storage can't be read" in str(failed) and "not executed" in str(skipped)
+    assert (first, last) == (1, "1")
+    assert server.reply("MULTI", "INCR queue", "INCR count", "EXEC")[1] == 2  # WRONGTYPE
+    files = server.files.process_clone()
+    files.open_append(name).write_at(at, intact)
+    assert Server(files).reply("LLEN queue") == 5000
 
 
 @pytest.mark.parametrize("pipelined", [[], ["PING"]])
