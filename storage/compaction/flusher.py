@@ -191,7 +191,7 @@ class Flusher:
 
     async def flush_oldest(self) -> bool:
         """Flushes the oldest seal and small ones after it; returns False if that failed."""
-        self.failure = None
+        is_retry, self.failure = self.failure is not None, None
         await self._measure()
         try:
             covered = await self._covered()
@@ -199,6 +199,8 @@ class Flusher:
             self.failures, self.failure = self.failures + 1, str(error)
             logger.error("the log could not be synced before a flush: %s", error)
             return False
+        if is_retry:
+            covered = covered[:1]  # the keeper leaves room for the table of one seal only
         seals = seal_groups.together(covered, self._store.options.segment_bytes)
         if not seals:
             if self._store.seals and self._store.log.writer is None:  # see `_covered`

@@ -1,6 +1,7 @@
 """Flushing seals, on an engine whose tasks are stepped by hand."""
 
 import errno
+from random import Random
 
 import trio
 import trio.testing
@@ -17,9 +18,11 @@ from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 
 
-def open_engine(files: CrashableFileSystem) -> Engine:
+def open_engine(files: CrashableFileSystem, segment_bytes: int = 4096) -> Engine:
     """An open engine without tasks."""
-    options = StorageOptions("sim", segment_bytes_override=4096, workers=0, cache_size_mb=1)
+    options = StorageOptions(
+        "sim", segment_bytes_override=segment_bytes, workers=0, cache_size_mb=1
+    )
     engine = Engine(options, files, run_blocking=run_inline)
     engine.open()
     return engine
@@ -82,6 +85,19 @@ async def test_failed_flush_keeps_everything() -> None:
     assert engine.statistics().flushes == 1
     assert engine.store.seals == []
     assert encode_string(1, b"") == engine.store.get(b"\x01a")
+
+
+async def test_seals_that_do_not_fit_together_are_flushed_one_by_one() -> None:
+    """Each flush frees a segment. Otherwise the log would keep the disk full forever."""
+    files, random = CrashableFileSystem(), Random(1)
+    engine = open_engine(files, segment_bytes=1 << 17)
+    for key in (b"\x01a", b"\x01b"):
+        await seal(engine, (key, encode_string(1, random.randbytes(50_000))))
+    files.capacity = sum(map(files.size, files.names())) + 80_000
+    for _ in range(4):
+        await engine.background_step()
+    assert engine.statistics().flush_failures
+    assert engine.store.seals == []
 
 
 async def test_the_cpu_share_of_a_flush_grows_with_the_waiting_seals() -> None:
