@@ -12,7 +12,7 @@ files before they remove old ones. So the server stops the growth of its data ea
 | --- | --- | --- |
 | below twice the reserve | tight | compactions free all that they can (compaction/picker.py) |
 | below the reserve | short | the server refuses commands that may add data |
-| below half the reserve | | it refuses other writes too, while a compaction runs |
+| below half the reserve | | it refuses other writes too, while a compaction needs the room |
 
 The store itself accepts writes in all these states.
 
@@ -60,6 +60,9 @@ _SMALL_DATA: Final = 1 / 12
 _HYSTERESIS: Final = 1 / 8
 #: Fraction of the reserve that old log segments may take on a disk that is nearly full.
 _BACKLOG: Final = 1 / 8
+#: A compaction can fail because the log took its room for a moment, and tombstones would then take
+#: it for good. After this many failures, only more deletions can make the compaction fit.
+_ATTEMPTS_MAX: Final = 3
 _RECLAIM_INTERVAL_S: Final = 0.5
 #: More than a server writes in a second.
 _BYTES_PER_S_MAX: Final = 1 << 30
@@ -83,7 +86,7 @@ class Shortage:
 
     Attributes:
         reason: a text for clients and operators.
-        is_acute: the running compaction needs the room that further deletions would take.
+        is_acute: a compaction needs the room that further deletions would take.
     """
 
     reason: str
@@ -124,6 +127,8 @@ class DiskSpace:
         self._wakeup = Wakeup()
         self._is_watching = False
         self._reclaim_at = self._flushes_until = -math.inf
+        #: `Compactor.failures` when a compaction began to work with less than half the reserve.
+        self._failures_before = 0
         self._sealed_keyspaces: set[int] = set()
         #: Deleted tables that have caused a flush. A damaged table can keep them on disk.
         self._flushed_for: set[int] = set()
@@ -250,11 +255,15 @@ class DiskSpace:
         return 0 if data_bytes < most * _SMALL_DATA else min(most, data_bytes * 3 // 2)
 
     def _set_shortage(self, room: int, reserve: int) -> None:
-        before = self.shortage
+        before, compactor, is_low = self.shortage, self._compactor, room < reserve // 2
+        if not (is_low and (compactor.is_busy or compactor.has_failed)):
+            self._failures_before = compactor.failures
+        has_attempts = compactor.failures - self._failures_before < _ATTEMPTS_MAX
+        is_compacting = compactor.is_busy or (compactor.has_failed and has_attempts)
         if reserve and room < reserve * (1 + _HYSTERESIS if before else 1):
             kept_mb = -(-reserve * self._store.options.disk_users // MEGABYTE)
             reason = f"the disk is almost full, and {kept_mb} MB are reserved for compactions"
-            self.shortage = Shortage(reason, room < reserve // 2 and self._compactor.is_busy)
+            self.shortage = Shortage(reason, is_low and is_compacting)
             if before is None:
                 logger.error("%s; commands that may add data are refused", reason)
         elif before is not None:

@@ -110,6 +110,7 @@ class Job:
         turns: how often the job has had the chance to run a slice. Commands that wait for its lock
             use this to detect that it has stalled.
         refusal: the error for the command of a job that must not start again; see `refuse`.
+        is_removal, is_paused: see `Jobs.pause_removals`.
     """
 
     def __init__(
@@ -129,7 +130,7 @@ class Job:
         self.lockers = lockers
         self.waiters: list[Callable[[], bool]] = []
         self.restarts = self.turns = 0
-        self.is_done = self.is_stale = False
+        self.is_done = self.is_stale = self.is_removal = self.is_paused = False
         self.result: object = None
         self.failure: Exception | None = None
         self.refusal = ""
@@ -172,14 +173,14 @@ class Job:
 
     @property
     def must_wait(self) -> bool:
-        """Whether the next slice must wait for a commit, or for earlier jobs in the queue.
+        """Whether the next slice must wait for a commit, for earlier jobs or for disk space.
 
         It waits for a commit if this job or one of `lockers` has too many uncommitted slices, or
         would keep its log full.
         """
         if self.is_done:
             return False
-        if self.is_queued:
+        if self.is_paused or self.is_queued:
             return True
         if self.log is not None:
             # If the entries that filled the log are applied, it is the jobs that keep it full.
@@ -215,6 +216,7 @@ class Jobs[D]:
         #: The keys that each job reads, and the database that it writes to.
         self._uses: dict[Job, tuple[list[tuple[D, bytes]], D | None]] = {}
         self._spare_slices = 0
+        self._are_removals_paused = False
         #: The loads that spare slices have finished in this tick, until they get a waiter.
         self._loaded_at_once: list[Job] = []
 
@@ -229,6 +231,7 @@ class Jobs[D]:
         locks: bool = False,
         lockers: Sequence[Job] = (),
         is_load: bool = False,
+        is_removal: bool = False,
         queue: JobQueue | None = None,
     ) -> T:
         """Returns the result of the job with this name, or raises its error.
@@ -239,6 +242,7 @@ class Jobs[D]:
 
         Args:
             is_load: the job returns a value and writes nothing, so it may use spare slices.
+            is_removal: the job writes the tombstones of a removed range.
 
         Raises:
             NotInMemory: the job has more slices.
@@ -249,6 +253,8 @@ class Jobs[D]:
             raise CommandError(old.refusal)
         if job is None or job.is_stale:
             job = Job(steps, log, locks, lockers, queue)
+            if is_removal:
+                job.is_removal, job.is_paused = True, self._are_removals_paused
             if old is not None:
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
                 self._end(old)
@@ -336,6 +342,12 @@ class Jobs[D]:
         self._loaded_at_once.clear()
         if self._spare_slices:
             self._spare_slices = min(self._spare_slices, self._spare_slices_max())
+
+    def pause_removals(self, is_paused: bool) -> None:
+        """Sets whether removals wait, because their tombstones would fill the disk."""
+        self._are_removals_paused = is_paused
+        for job in self.by_name.values():
+            job.is_paused = is_paused and job.is_removal
 
     def cancel(self, database: D) -> None:
         """Marks all jobs that use a database as stale."""

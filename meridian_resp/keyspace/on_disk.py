@@ -128,8 +128,11 @@ class OnDisk[D: _Database]:
             unloaded.stored.seen.clear()
         if unloaded.part is None or unloaded.summary.removals:
             steps = self._opening(database, key, generation, unloaded)
-            log = database.log if unloaded.summary.removals else None
-            self._state.jobs.result((unloaded,), [(database, key)], steps, log=log)
+            is_removal = bool(unloaded.summary.removals)
+            log = database.log if is_removal else None
+            self._state.jobs.result(
+                (unloaded,), [(database, key)], steps, log=log, is_removal=is_removal
+            )
         assert unloaded.part is not None
         unloaded.uses += 1
         database.cache_bytes += unloaded.weigh(_OPEN_BYTES + unloaded.part.resident_bytes())
@@ -201,10 +204,12 @@ class OnDisk[D: _Database]:
             jobs.changed(database, key)
             unloaded.close()
         steps = self._loading(database, key, generation, unloaded)
-        target, log = (database, database.log) if unloaded.summary.removals else (None, None)
+        is_removal = bool(unloaded.summary.removals)
+        target, log = (database, database.log) if is_removal else (None, None)
         value: Collection = jobs.result(
-            unloaded, [(database, key)], steps, target=target, log=log, is_load=target is None
-        )
+            unloaded, [(database, key)], steps,
+            target=target, log=log, is_load=not is_removal, is_removal=is_removal,
+        )  # fmt: skip
         return value
 
     def _loading(

@@ -469,8 +469,10 @@ class Node:
         )
         self.engine.space.check()
         self.keyspace.large.spare_disk_bytes = self.engine.space.spare_bytes
-        if self.engine.space.shortage != self.conditions.shortage:
-            self.conditions.set_shortage(self.engine.space.shortage)
+        if (shortage := self.engine.space.shortage) != self.conditions.shortage:
+            self.conditions.set_shortage(shortage)
+            self.keyspace.jobs.pause_removals(shortage is not None and shortage.is_acute)
+            self.output.request_tick()
         if self.serving is not None:
             find = self.serving.replicas.core.find_cramped
             self.conditions.set_cramped(find(for_growth=False), find(for_growth=True))

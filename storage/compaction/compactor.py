@@ -66,7 +66,7 @@ class Compactor:
         wasted_bytes: bytes written while `is_reclaiming`, minus `WORTH` times the bytes freed.
         compactions, failures: counters for statistics.
         is_busy: a compaction is running.
-        has_failed: the last compaction has failed.
+        has_failed: the last compaction has failed, and is going to be tried again.
         lock: held while a compaction runs. Other jobs that take or replace tables hold it, too.
     """
 
@@ -150,6 +150,7 @@ class Compactor:
             return True
         job = self._pick()
         if job is None:
+            self.has_failed = False
             return False
         started = time.perf_counter()
         self.is_busy = True

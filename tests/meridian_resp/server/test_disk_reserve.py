@@ -11,6 +11,7 @@ import trio
 from trio.abc import Clock
 
 from meridian_resp.config.choices import CompactionStyle
+from storage.disk_space import Shortage
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
@@ -27,6 +28,7 @@ SIZES = {
 VALUE = "x" * 8000
 OK = b"+OK\r\n"
 NO_GROWTH = b"-MISCONF Commands that may add data are refused: the disk is almost full"
+NO_DELETION = b"-MISCONF Writes are refused while a compaction frees space"
 
 
 def small_server(
@@ -243,8 +245,46 @@ async def test_deletions_leave_the_last_room_to_a_running_compaction(
         for _ in range(100):
             await trio.sleep(0.2)
             replies.append(await client.ask("DEL 0"))
-        assert any(reply.startswith(b"-MISCONF Writes are refused while") for reply in replies)
+        assert any(reply.startswith(NO_DELETION) for reply in replies)
         assert replies[-1] == b":0\r\n"
+
+
+async def test_a_failed_compaction_keeps_the_last_room_for_its_next_attempts(
+    autojump_clock: Clock,
+) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        await leave_no_room_for_compaction(client, files)
+        await client.ask("DEL 0")
+        await trio.sleep(1.5)
+        assert server.engine.statistics().compaction_failures
+        assert (await client.ask("DEL 1")).startswith(NO_DELETION)
+
+
+@pytest.mark.parametrize("cause", ["trim", "reader", "expiry"])
+async def test_the_server_writes_no_tombstones_while_it_refuses_deletions(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    """Those of short elements are as large as the data, so they would take the whole reserve."""
+    async with small_server(CrashableFileSystem()) as server:
+        client, space = LiveClient(server.io.connect()), server.engine.space
+        server.node.expiry.is_active = False
+        await client.ask("RPUSH list" + " x" * 5000)
+        await client.ask("SET key 1 PX 100" if cause == "expiry" else "LTRIM list 0 9")
+        monkeypatch.setattr(space, "check", lambda: None)
+        await trio.sleep(2)
+        space.shortage = Shortage("the disk is almost full", is_acute=True)
+        await trio.sleep(2)
+        server.node.expiry.is_active = True
+        if cause == "reader":
+            assert await client.ask("LINDEX list 0") == b""  # it has run its first slice
+        offset = server.engine.appended_offset
+        await trio.sleep(3)
+        assert server.engine.appended_offset == offset
+        space.shortage = None
+        await trio.sleep(3)
+        assert server.engine.appended_offset > offset
+        assert await client.take() == (b"$1\r\nx\r\n" if cause == "reader" else b"")
 
 
 async def test_deletions_are_compacted_during_and_after_a_shortage(autojump_clock: Clock) -> None:
@@ -335,17 +375,21 @@ async def test_save_and_bgsave_report_a_flush_that_keeps_failing(
         assert b"rdb_last_bgsave_status:ok" in await client.ask("INFO persistence")
 
 
+async def leave_no_room_for_compaction(client: LiveClient, files: CrashableFileSystem) -> None:
+    for key in range(180):
+        await client.ask(f"SET {key} {VALUE}")
+    await client.ask("SAVE")
+    await trio.sleep(5)
+    files.capacity = sum(map(files.size, files.names())) + MEGABYTE // 4
+    await trio.sleep(1)
+
+
 async def test_deletions_make_room_while_no_compaction_fits(autojump_clock: Clock) -> None:
     async with small_server(files := CrashableFileSystem()) as server:
         client = LiveClient(server.io.connect())
-        for key in range(180):
-            await client.ask(f"SET {key} {VALUE}")
-        await client.ask("SAVE")
-        await trio.sleep(5)
-        files.capacity = sum(map(files.size, files.names())) + MEGABYTE // 4
-        await trio.sleep(1)
+        await leave_no_room_for_compaction(client, files)
         await client.ask("DEL 0")
-        await trio.sleep(3)
+        await trio.sleep(5)
         assert server.engine.statistics().compaction_failures
         await client.ask(*[f"DEL {key}" for key in range(180)])
         await trio.sleep(20)
