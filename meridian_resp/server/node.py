@@ -454,6 +454,7 @@ class Node:
         self._activity_seen = activity
         return is_idle and not (
             keyspace.state.is_paused
+            or self.engine.store.is_tight  # background work can fill the disk within a second
             or keyspace.must_trim
             or keyspace.expiry_index.has_due(soon_ms)
             or keyspace.state.field_index.has_due(soon_ms)

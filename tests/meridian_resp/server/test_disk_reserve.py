@@ -261,6 +261,22 @@ async def test_a_failed_compaction_keeps_the_last_room_for_its_next_attempts(
         assert (await client.ask("DEL 1")).startswith(NO_DELETION)
 
 
+async def test_an_idle_server_notices_at_once_that_an_almost_full_disk_has_changed(
+    autojump_clock: Clock,
+) -> None:
+    """A paused removal makes a server idle. When it goes on, it writes megabytes per second."""
+    async with small_server(files := CrashableFileSystem(CAPACITY // 2)) as server:
+        await fill(LiveClient(server.io.connect()))
+        for _ in range(3):
+            await trio.sleep(5.3)
+            files.capacity = CAPACITY // 2 + MEGABYTE // 2
+            await trio.sleep(0.25)
+            assert server.node.conditions.shortage is None
+            files.capacity = CAPACITY // 2 - MEGABYTE // 8
+            await trio.sleep(0.25)
+            assert server.node.conditions.shortage is not None
+
+
 @pytest.mark.parametrize("cause", ["trim", "reader", "expiry"])
 async def test_the_server_writes_no_tombstones_while_it_refuses_deletions(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, cause: str
