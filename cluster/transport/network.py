@@ -10,6 +10,7 @@ import os
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 
 from cluster.transport.options import TransportOptions
 from cluster.transport.poller import READABLE, Connection, PeerListener, Poller
@@ -19,9 +20,13 @@ _KEEPALIVE_INTERVAL_S = 5
 _KEEPALIVE_PROBES = 3
 #: An option of Linux 6.15 that the module `socket` lacks.
 _TCP_RTO_MAX_MS = 44
-#: The longest delay between retransmissions. Without a limit it doubles during an outage, and a
-#: link stays silent for as long again. With a lower one, TCP would give up before `silence_s`.
+#: The longest delay between retransmissions. The delay doubles during an outage, so without a
+#: limit, a link stays silent long after the outage has ended.
 _RETRANSMISSION_MAX_MS = 2000
+#: The limit makes TCP use up its retries sooner. With fewer retries than this, it would end a link
+#: before `silence_s`. The default is 15, which lasts for 27 s.
+_RETRIES_MIN = 12
+_RETRIES_FILE = Path("/proc/sys/net/ipv4/tcp_retries2")
 #: Addresses reserved for documentation, which use the default route.
 _ANYWHERE, _ANYWHERE_IPV6 = "192.0.2.1", "2001:db8::1"
 _ANY_PORT = 9
@@ -202,8 +207,9 @@ def _tune(connection: socket.socket) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_IDLE_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_INTERVAL_S)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
-    with suppress(OSError):  # an older kernel
-        connection.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, _RETRANSMISSION_MAX_MS)
+    with suppress(OSError, ValueError):  # an older kernel, or no such file
+        if int(_RETRIES_FILE.read_text()) >= _RETRIES_MIN:
+            connection.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, _RETRANSMISSION_MAX_MS)
 
 
 def listen_failure(

@@ -4,6 +4,7 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -173,14 +174,20 @@ def test_connections_may_come_from_a_named_address() -> None:
 @pytest.mark.skipif(
     not os.path.exists("/proc/sys/net/ipv4/tcp_rto_max_ms"), reason="it needs Linux 6.15"
 )
-def test_a_link_retransmits_soon_after_a_long_outage() -> None:
+@pytest.mark.parametrize(("retries", "is_limited"), [("15\n", True), ("8\n", False), ("", False)])
+def test_a_link_retransmits_soon_after_a_long_outage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, retries: str, is_limited: bool
+) -> None:
     """An outage that shows the effect would take 14 s."""
     tcp_rto_max_ms = 44
+    (tmp_path / "retries").write_text(retries)
+    monkeypatch.setattr("cluster.transport.network._RETRIES_FILE", tmp_path / "retries")
     with closing(listen("127.0.0.1", 0)) as listener:
         connection = SocketNetwork().dial("127.0.0.1", listener.port)
         assert isinstance(connection, socket.socket)
         with connection:
-            assert connection.getsockopt(socket.IPPROTO_TCP, tcp_rto_max_ms) <= 2000
+            limit_ms = connection.getsockopt(socket.IPPROTO_TCP, tcp_rto_max_ms)
+    assert (limit_ms == 2000) == is_limited
 
 
 @pytest.mark.parametrize(
