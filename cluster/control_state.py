@@ -144,7 +144,7 @@ class ControlState:
         """Returns whether `start` is the nonce that the map or gossip records for this node.
 
         Also true if neither records a nonce. A restarted node is unknown until its gossip arrives,
-        and resends the messages that were dropped meanwhile.
+        and resends the control messages that were dropped meanwhile.
         """
         member = None if self.map is None else self.map.members.get(node)
         if member is not None and member.start:

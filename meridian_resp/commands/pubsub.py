@@ -154,11 +154,10 @@ def _publish(context: Context, arguments: list[bytes], *, is_for_shard: bool) ->
     _check_membership(context)
     server, (_, channel, message) = context.server, arguments
     awaits_commit = server.is_in_transaction or bool(context.session.needs)
+    client = (context.script_client or context.session) if server.is_in_transaction else None
     count = server.pubsub.publish(
-        channel, message, is_for_shard=is_for_shard, awaits_commit=awaits_commit
+        channel, message, is_for_shard=is_for_shard, awaits_commit=awaits_commit, client=client
     )
-    if server.cluster is not None and server.is_in_transaction:
-        server.pubsub.transaction_clients.add(context.script_client or context.session)
     return integer(count)
 
 

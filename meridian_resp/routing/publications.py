@@ -24,11 +24,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from cluster.data_plane import PeerLink
+    from cluster.replication.group import Group
     from cluster.replication.quorum_waits import Failed
     from cluster.replication.sender import Write
     from meridian_resp.routing.replicas import Replicas
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.pubsub import Publication, PubSub
+    from meridian_resp.session.session import Session
 
 logger = logging.getLogger(__name__)
 
@@ -47,20 +49,37 @@ _LOST: Final = "Published messages of the node at %s are lost: %s"
 
 
 class _Batch:
-    """The messages of a tick. Implements `Held`."""
+    """The messages of a tick."""
 
     def __init__(self, messages: list[Publication], size: int, work: int) -> None:
         self.messages = messages
         #: Their share of `PubSub.queued_bytes` and `PubSub.queued_work`.
         self.size, self.work = size, work
-        self.is_released = False
+        #: The number of its `_Confirmation`s that have not ended.
+        self.waits = 0
+        #: The clients whose reads were not confirmed.
+        self.failed: set[Session] = set()
+
+    def undo(self) -> None:
+        self.messages = [one for one in self.messages if not one.awaits_commit]
+
+
+@attrs.frozen
+class _Confirmation:
+    """Waits for the reads of a client, or with None for the tick's writes. Implements `Held`."""
+
+    batch: _Batch
+    client: Session | None
 
     def release(self) -> None:
-        self.is_released = True
+        self.batch.waits -= 1
 
     def fail(self, text: str, failed: Failed) -> None:
-        self.messages = [one for one in self.messages if not one.awaits_commit]
-        self.is_released = True
+        self.batch.waits -= 1
+        if self.client is None:
+            self.batch.undo()
+        else:
+            self.batch.failed.add(self.client)
 
 
 class Publishing:
@@ -74,7 +93,7 @@ class Publishing:
         #: `PubSub.is_congested` at the end of the previous tick.
         self._was_congested = False
         self._resume_at = math.inf
-        #: Size of the messages that were queued while the publishers waited.
+        #: Size of the messages for other nodes that were queued while the publishers waited.
         self._added_bytes = 0
 
     def take_tick(self, writes: list[Write], now: float) -> None:
@@ -82,18 +101,22 @@ class Publishing:
         pubsub = self._pubsub
         if self._was_congested:
             self._resume_at = min(self._resume_at, now + _RESUME_AFTER_S)
-            self._added_bytes += pubsub.outgoing_bytes
+            sent = [one[:3] for one in pubsub.outgoing if not one.is_local]
+            self._added_bytes += _size_of(sent)
         batch = _Batch(pubsub.outgoing, pubsub.outgoing_bytes, pubsub.outgoing_work)
         pubsub.outgoing, pubsub.outgoing_bytes, pubsub.outgoing_work = [], 0, 0
         self.batches.append(batch)
-        needs = [(one.group, one.group.majority) for one in writes]
-        if clients := pubsub.transaction_clients:
-            needs += self._replicas.needs_of(clients)
-            clients.clear()
-        if needs and any(one.awaits_commit for one in batch.messages):
-            self._replicas.core.wait(batch, needs)
-        else:
-            batch.release()
+        if self._replicas.is_tick_abandoned:
+            batch.undo()
+        if writes and any(one.awaits_commit for one in batch.messages):
+            self._wait(_Confirmation(batch, None), [one.group for one in writes])
+        if clients := {one.client for one in batch.messages if one.client is not None}:
+            for client, groups in self._replicas.groups_used_by(clients).items():
+                self._wait(_Confirmation(batch, client), groups)
+
+    def _wait(self, confirmation: _Confirmation, groups: list[Group]) -> None:
+        confirmation.batch.waits += 1
+        self._replicas.core.wait(confirmation, [(group, group.majority) for group in groups])
 
     def send_released(self) -> bool:
         """Delivers messages here and sends them to all members. Unreachable ones miss them.
@@ -103,13 +126,15 @@ class Publishing:
         has_new_turns = False
         part: list[tuple[bool, bytes, bytes]] = []
         size = 0
-        while self.batches and self.batches[0].is_released:
+        while self.batches and not self.batches[0].waits:
             batch = self.batches.popleft()
             self._pubsub.queued_bytes -= batch.size
             self._pubsub.queued_work -= batch.work
             has_new_turns |= bool(self._pubsub.had_turn)
             self._pubsub.had_turn.clear()
             for one in batch.messages:
+                if one.client in batch.failed:
+                    continue
                 message = one.is_for_shard, one.channel, one.text
                 self._pubsub.receive(*message)
                 if not one.is_local:
@@ -178,8 +203,8 @@ class Receiving:
 
     def take(self, link: PeerLink, publications: Publications) -> None:
         if self._port.is_member(link.node, link.start):
-            if link in self._unconfirmed:
-                self._confirm(link)
+            if self._unconfirmed:  # also those of a link that this one has replaced
+                self.check_senders(self._monotonic())
             self._queue(link, publications.messages)
             return
         kept = self._unconfirmed.setdefault(link, _Unconfirmed(self._monotonic() + _UNKNOWN_S))
@@ -193,16 +218,12 @@ class Receiving:
         """Queues the kept messages of nodes that have become known, and drops overdue ones."""
         for link, kept in list(self._unconfirmed.items()):
             if self._port.is_member(link.node, link.start):
-                self._confirm(link)
+                self._queue(link, self._unconfirmed.pop(link).messages)
+                if kept.has_lost_some:
+                    logger.warning(_LOST, link.endpoint, "too many came before it was known")
             elif now > kept.until:
                 del self._unconfirmed[link]
                 logger.warning(_LOST, link.endpoint, "it is not a member, or has restarted since")
-
-    def _confirm(self, link: PeerLink) -> None:
-        kept = self._unconfirmed.pop(link)
-        self._queue(link, kept.messages)
-        if kept.has_lost_some:
-            logger.warning(_LOST, link.endpoint, "too many came before it was known as a member")
 
     def _queue(self, link: PeerLink, messages: list[tuple[bool, bytes, bytes]]) -> None:
         self.messages.extend(messages)

@@ -44,6 +44,7 @@ class Publication(NamedTuple):
     Attributes:
         awaits_commit: it may reveal changes of this tick.
         is_local: it is not for the subscribers on other nodes.
+        client: the client whose transaction or script has published it.
     """
 
     is_for_shard: bool
@@ -51,6 +52,7 @@ class Publication(NamedTuple):
     text: bytes
     awaits_commit: bool
     is_local: bool = False
+    client: Session | None = None
 
 
 class Topics:
@@ -113,8 +115,6 @@ class PubSub:
     Attributes:
         outgoing: on a cluster node, the messages of this tick. routing/publications.py delivers
             them on all nodes, including this one.
-        transaction_clients: on a cluster node, the clients whose transactions or scripts have
-            published in this tick.
         outgoing_bytes: size of `outgoing`.
         queued_bytes: size of the messages of this and earlier ticks that are not delivered yet.
         outgoing_work, queued_work: for the same messages, the number of local subscribers plus
@@ -137,7 +137,6 @@ class PubSub:
         self._forwarded_bytes_max = forwarded_bytes_max
         self._queued_bytes_max = queued_bytes_max
         self.outgoing: list[Publication] = []
-        self.transaction_clients: set[Session] = set()
         self.outgoing_bytes = self.queued_bytes = 0
         self.outgoing_work = self.queued_work = 0
         self.had_turn: set[Session] = set()
@@ -159,6 +158,7 @@ class PubSub:
         *,
         is_for_shard: bool = False,
         awaits_commit: bool = False,
+        client: Session | None = None,
     ) -> int:
         """Sends a message to the subscribers on all nodes; returns the number of local ones.
 
@@ -170,7 +170,7 @@ class PubSub:
             return (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
         if len(channel) + len(text) > most:
             raise CommandError(f"ERR A message to other nodes has at most {most} bytes")
-        if not self._queue(Publication(is_for_shard, channel, text, awaits_commit)):
+        if not self._queue(Publication(is_for_shard, channel, text, awaits_commit, client=client)):
             raise CommandError(
                 f"ERR More than {self._queued_bytes_max} bytes of messages wait for other nodes. "
                 "Publish less at a time, or raise the option peer-queue-max"

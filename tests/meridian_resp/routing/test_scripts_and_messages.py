@@ -13,7 +13,7 @@ from cluster.transport.messages import Publications
 from meridian_resp.routing import publications
 from meridian_resp.session.pubsub import PubSub
 from tests.harness.fake_cluster import FakeCluster, node_id
-from tests.harness.joined_servers import KEYS, JoinedServers, joined, key_in
+from tests.harness.joined_servers import KEYS, JoinedServers, Link, joined, key_in
 from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
@@ -409,6 +409,10 @@ async def test_scripts_that_keep_a_link_congested_do_not_starve_publishers(
         await servers.ask(1, request("EVAL", script, 0))
         await trio.sleep(2)
         assert await publisher.take() == [0]
+    publisher.send("PUBLISH news last")
+    await servers.ask(1, request("EVAL", "return redis.call('publish', 'other', 1)", 0))
+    await trio.sleep(3)
+    assert await publisher.take() == []
 
 
 async def test_a_few_notifications_do_not_let_publishers_overrun_a_slow_node(
@@ -424,6 +428,19 @@ async def test_a_few_notifications_do_not_let_publishers_overrun_a_slow_node(
     assert await publisher.take() == []
     servers[1].cluster.backlog_bytes = 0
     assert await publisher.replies(1) == [0]
+
+
+async def test_notifications_that_use_no_link_do_not_let_publishers_go_on(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(cluster_redirects=True) as servers:
+        publisher = servers.connect(1)
+        servers[1].cluster.backlog_bytes = (4 << 20) + 1000
+        await publisher.ask("CONFIG SET notify-keyspace-events E$", "PUBLISH news first")
+        publisher.send("PUBLISH news later")
+        await servers.ask(1, *[f"SET {A} 1"] * 100)
+        await trio.sleep(3)
+        assert await publisher.take() == []
 
 
 @pytest.mark.parametrize("unknown_s", [0, 5, 60])
@@ -452,7 +469,10 @@ async def test_the_messages_of_a_new_member_wait_until_it_is_known(
 
 
 async def test_only_megabytes_of_messages_of_unknown_nodes_are_kept(
-    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     subscriber, link = servers.connect(2), servers.links[1, 2].other
     await subscriber.ask("SUBSCRIBE news")
@@ -460,8 +480,11 @@ async def test_only_megabytes_of_messages_of_unknown_nodes_are_kept(
         patch.setattr(servers[2].cluster, "is_member", lambda node, start: False)
         for _ in range(20):
             servers[2].serving.on_message(link, Publications([(False, b"news", bytes(10**6))]))
+    new_link = Link(servers[2], servers[1])
+    servers[2].serving.on_message(new_link, Publications([(False, b"news", b"last")]))
     await trio.sleep(1)
-    assert len(await subscriber.take()) == 5
+    assert [len(text) for _, _, text in await subscriber.take()] == [10**6] * 5 + [4]
+    assert "too many came" in caplog.text
 
 
 async def test_messages_of_another_node_are_delivered_over_several_ticks(
@@ -651,9 +674,29 @@ async def test_a_replaced_leader_publishes_no_stale_value(
     assert await subscriber.take() == []
 
 
+async def test_a_failed_read_drops_only_the_messages_of_its_own_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    script = "redis.call('get', KEYS[1]) return redis.call('publish', 'news', ARGV[1])"
+    subscriber, at_quorum, at_one, keyless = [servers.connect(1) for _ in range(4)]
+    await subscriber.ask("SUBSCRIBE news")
+    await at_one.ask("CONSISTENCY ONE")
+    servers.isolate(1)
+    at_quorum.send(request("EVAL", script, 1, A, "quorum"))
+    at_one.send(request("EVAL", script, 1, A, "one"))
+    keyless.send("MULTI", "PUBLISH news keyless", "EXEC")
+    assert (await at_quorum.replies(1))[0].startswith("NOQUORUM")
+    assert sorted(text for _, _, text in await subscriber.take()) == ["keyless", "one"]
+
+
+@pytest.mark.parametrize("keys", [(), (A,)])
 @pytest.mark.parametrize("level", ["ONE", "QUORUM"])
 async def test_an_undone_transaction_without_writes_publishes_nothing(
-    servers: JoinedServers, autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, level: str
+    servers: JoinedServers,
+    autojump_clock: Clock,
+    monkeypatch: pytest.MonkeyPatch,
+    level: str,
+    keys: tuple[str, ...],
 ) -> None:
     """SHUTDOWN NOSAVE undoes the tick of a transaction whose script it ends."""
     subscriber, client, context = servers.connect(2), servers.connect(1), servers[1].node.context
@@ -666,7 +709,7 @@ async def test_an_undone_transaction_without_writes_publishes_nothing(
         return publish(*arguments, **options)
 
     monkeypatch.setattr(context.server.pubsub, "publish", publish_and_undo)
-    script = request("EVAL", "return 1", 1, A)
+    script = request("EVAL", "return 1", len(keys), *keys)
     assert await client.ask("MULTI", "PUBLISH news text", script, "EXEC") == "MISCONF undone"
     assert await subscriber.take() == []
 
