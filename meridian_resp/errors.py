@@ -53,6 +53,10 @@ AFTER_READ_FAILURE: Final = (
     "ERR This command was not executed, because an earlier one of its transaction could not read"
     " its data"
 )
+UNDONE_AFTER_READ_FAILURE: Final = (
+    "ERR storage can't be read, so a transaction was undone, with the commands that ran meanwhile."
+    " The server's log has the reason"
+)
 NESTED_MULTI: Final = "ERR MULTI calls can not be nested"
 EXEC_WITHOUT_MULTI: Final = "ERR EXEC without MULTI"
 DISCARD_WITHOUT_MULTI: Final = "ERR DISCARD without MULTI"

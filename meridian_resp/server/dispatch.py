@@ -634,6 +634,8 @@ class Dispatcher:
             if isinstance(outcome, Slices):
                 outcome = self.complete(session, runnable, arguments, outcome)
             assert not isinstance(outcome, (Later, WaitForKeys)), f"{spec.full_name}: NO_MULTI"
+            if self.accounting.read_failures > read_failures and spec.flags & WRITING:
+                self._keyspace.undo_transaction(errors.UNDONE_AFTER_READ_FAILURE)
             reply = session.encode(outcome)
             if (size := size + len(reply)) > UNCHECKED_BYTES:
                 reply = self._limit_reply(reply, size)

@@ -50,26 +50,47 @@ def replies(server: Server, *commands: str) -> list[Any]:
     return parsed(server.ask(server.client, *commands))
 
 
-@pytest.mark.parametrize("reading", ["LRANGE queue 0 -1", "COPY queue archive"])
-def test_a_transaction_does_not_delete_what_it_could_not_read(reading: str) -> None:
+@pytest.fixture
+def damaged() -> Server:
+    """A server that cannot read some elements of the list `queue`."""
     before, random = Server(), Random(1)
     before.reply("RPUSH queue " + " ".join(random.randbytes(20).hex() for _ in range(5000)))
     trio.run(before.compact)
     files = before.files.process_clone()
     (name,) = [name for name in files.names() if name.endswith(".sst")]
-    at = files.size(name) // 4
-    intact = files.read(name, at, 6)
-    files.open_append(name).write_at(at, b"damage")
+    files.open_append(name).write_at(files.size(name) // 4, b"damage")
     server = Server(files)
-    first, failed, skipped, last = server.reply(
-        "MULTI", "INCR count", reading, "DEL queue", "GET count", "EXEC"
-    )
+    server.reply("SET count 1", "RPUSH todo job other")
+    return server
+
+
+@pytest.mark.parametrize("reading", ["LRANGE queue 0 -1", "COPY queue archive"])
+def test_a_transaction_does_not_delete_what_it_could_not_read(
+    damaged: Server, reading: str
+) -> None:
+    failed, skipped, last = damaged.reply("MULTI", reading, "DEL queue", "GET count", "EXEC")
     assert "storage can't be read" in str(failed) and "not executed" in str(skipped)
-    assert (first, last) == (1, "1")
-    assert server.reply("MULTI", "INCR queue", "INCR count", "EXEC")[1] == 2  # WRONGTYPE
-    files = server.files.process_clone()
-    files.open_append(name).write_at(at, intact)
-    assert Server(files).reply("LLEN queue") == 5000
+    assert (last, damaged.reply("LLEN queue")) == ("1", 5000)
+    assert damaged.reply("MULTI", "INCR queue", "INCR count", "EXEC")[1] == 2  # WRONGTYPE
+
+
+@pytest.mark.parametrize("rest", [["LRANGE queue 0 -1", "RPUSH new job"], ["LREM queue 0 job"]])
+@pytest.mark.parametrize(
+    "first", ["INCR count", "SET count 2", "DEL count", "EXPIRE count 9", "LREM todo 1 job"]
+)
+def test_a_transaction_that_a_failed_read_interrupts_changes_nothing(
+    damaged: Server, first: str, rest: list[str]
+) -> None:
+    assert "transaction was undone" in str(damaged.reply("MULTI", first, *rest, "EXEC"))
+    assert replies(damaged, "GET count", "TTL count", "LLEN todo", "LLEN new") == ["1", -1, 2, 0]
+    assert damaged.reply("INCR count") == 2
+
+
+def test_a_failed_read_after_the_last_write_leaves_a_transaction_in_effect(
+    damaged: Server,
+) -> None:
+    assert damaged.reply("MULTI", "INCR count", "LRANGE queue 0 -1", "EXEC")[0] == 2
+    assert damaged.reply("GET count") == "2"
 
 
 @pytest.mark.parametrize("pipelined", [[], ["PING"]])
