@@ -263,7 +263,10 @@ class DiskSpace:
         if reserve and room < reserve * (1 + _HYSTERESIS if before else 1):
             kept_mb = -(-reserve * self._store.options.disk_users // MEGABYTE)
             reason = f"the disk is almost full, and {kept_mb} MB are reserved for compactions"
-            self.shortage = Shortage(reason, is_low and is_compacting)
+            # Rewrites wait for a backup. A cluster node would give up its leaderships for this,
+            # and so end the backup or the snapshot that has pinned the tables.
+            is_delayed = self._tables.has_pins and not self._store.group_logs.is_used
+            self.shortage = Shortage(reason, is_low and (is_compacting or is_delayed))
             if before is None:
                 logger.error("%s; commands that may add data are refused", reason)
         elif before is not None:

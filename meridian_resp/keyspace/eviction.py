@@ -11,6 +11,7 @@ while they are in use. on_disk.py drops those that no such command uses.
 """
 
 from collections.abc import Callable, Collection, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Unloaded
@@ -36,14 +37,14 @@ class Eviction:
     """Keeps the caches of databases within a limit.
 
     Args:
-        pinned: keys that commands wait for. They stay cached.
+        pinned: sets of keys that stay cached, such as those that commands wait for.
         discard: frees a collection.
     """
 
     def __init__(
         self,
         databases: Sequence[Database],
-        pinned: Collection[Place],
+        pinned: Sequence[Collection[Place]],
         discard: Callable[[Live], None],
     ) -> None:
         self._databases = databases
@@ -86,7 +87,7 @@ class Eviction:
     def _exempt_bytes(self, bytes_max: int) -> int:
         """Returns the size of the pinned and oversized values, which the limit does not count."""
         total = 0
-        for place in {*self._oversized, *self._pinned}:
+        for place in set(self._oversized).union(*self._pinned):
             database, key = place
             shard = hash(key) & SHARD_MASK
             live = database.hot[shard].get(key) or database.cold[shard].get(key)
@@ -107,7 +108,7 @@ class Eviction:
         """Evicts at most `spare` bytes. `grown` bytes were added since the last call."""
         left = min(_EVICTIONS_MAX, _EVICTIONS_MIN + excess // _EXCESS_BYTES_PER_EVICTION)
         shards = SHARDS * len(self._databases)
-        kept = {*self._pinned} | {
+        kept = set(chain(*self._pinned)) | {
             (database, key)
             for database, key in self._oversized
             if key in database.hot[hash(key) & SHARD_MASK]

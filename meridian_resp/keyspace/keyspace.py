@@ -123,7 +123,9 @@ class Keyspace:
         #: If not empty, this tick must not be logged, and its commands get this error.
         self._abandoned = ""
         self.large = LargeCollections(state)
-        self._eviction = Eviction(state.all_databases, state.jobs.by_place, self.large.discard)
+        self._eviction = Eviction(
+            state.all_databases, (state.jobs.by_place, self.large.paused), self.large.discard
+        )
         self.memory_limit = MemoryLimit(state)
 
     @property

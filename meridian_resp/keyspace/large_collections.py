@@ -59,6 +59,7 @@ class LargeCollections:
         drafts: storage keys of markers that must be deleted, with their jobs; None for a marker
             that the engine has reported. Job names would not do: identical commands share one.
         shortened: keys with a removed range whose elements may still be in storage.
+        paused: those of them that wait for disk space. They stay cached, or they would not go on.
         discarded: values that have left the cache and are not freed yet.
         spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.
     """
@@ -67,6 +68,7 @@ class LargeCollections:
         self._state = state
         self.drafts: dict[bytes, Job | None] = {}
         self.shortened: dict[Place, None] = {}
+        self.paused: dict[Place, None] = {}
         self.discarded: deque[Collection] = deque(maxlen=_DISCARDED_MAX)
         self.spare_disk_bytes = math.inf
 
@@ -161,10 +163,19 @@ class LargeCollections:
             slices -= cost if database.log is None else cost * _REPLICATED_COST
         return bool(self.shortened or self.discarded)
 
+    def pause_removals(self, is_paused: bool) -> None:
+        """Sets whether removals wait for disk space. Do not call `clean_up` meanwhile."""
+        self._state.jobs.pause_removals(is_paused)
+        self.paused.clear()
+        if is_paused:
+            self.paused.update(self.shortened)
+
     def swap(self, first: Database, second: Database) -> None:
         """Must be called when two databases have exchanged their contents."""
         other = {first: second, second: first}
         self.shortened = {(other.get(one, one), key): None for one, key in self.shortened}
+        if self.paused:
+            self.pause_removals(True)
 
     def _shorten(self, database: Database, key: bytes) -> bool:
         """Deletes some elements of a removed range; returns whether there are more."""

@@ -281,7 +281,7 @@ async def test_an_idle_server_notices_at_once_that_an_almost_full_disk_has_chang
 async def test_the_server_writes_no_tombstones_while_it_refuses_deletions(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
-    """Those of short elements are as large as the data, so they would take the whole reserve."""
+    """A short element's tombstone is as large as the element, so many would take the reserve."""
     async with small_server(CrashableFileSystem()) as server:
         client, space = LiveClient(server.io.connect()), server.engine.space
         server.node.expiry.is_active = False
@@ -301,6 +301,44 @@ async def test_the_server_writes_no_tombstones_while_it_refuses_deletions(
         await trio.sleep(3)
         assert server.engine.appended_offset > offset
         assert await client.take() == (b"$1\r\nx\r\n" if cause == "reader" else b"")
+
+
+async def test_a_paused_removal_goes_on_although_the_cache_has_changed(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with small_server(CrashableFileSystem(), cache_size_mb=2) as server:
+        client, space = LiveClient(server.io.connect()), server.engine.space
+        for key in range(500):
+            await client.ask(f"SET {key} {VALUE}")
+        server.node.expiry.is_active = False
+        await client.ask("RPUSH list" + " x" * 9000)
+        await client.ask("LTRIM list 0 9")
+        monkeypatch.setattr(space, "check", lambda: None)
+        await trio.sleep(2)
+        space.shortage = Shortage("the disk is almost full", is_acute=True)
+        await trio.sleep(2)
+        server.node.expiry.is_active, offset = True, server.engine.appended_offset
+        for key in range(1500):
+            await client.ask(f"GET {key % 500}")
+            await trio.sleep(0.005)
+        space.shortage = None
+        await trio.sleep(10)
+        assert server.engine.appended_offset > offset + 9000 * 20
+
+
+async def test_deletions_leave_the_last_room_to_a_compaction_that_a_backup_delays(
+    autojump_clock: Clock,
+) -> None:
+    async with small_server(files := CrashableFileSystem(CAPACITY)) as server:
+        client = LiveClient(server.io.connect())
+        await fill(client)
+        await trio.sleep(5)
+        async with server.engine.backups.pin_all():
+            files.capacity = CAPACITY - files.free_bytes() + MEGABYTE * 9 // 20
+            await trio.sleep(20)
+            assert (await client.ask("DEL 0")).startswith(NO_DELETION)
+        await trio.sleep(20)
+        assert await client.ask("DEL 0") == b":1\r\n"
 
 
 async def test_deletions_are_compacted_during_and_after_a_shortage(autojump_clock: Clock) -> None:
