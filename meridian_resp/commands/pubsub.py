@@ -154,9 +154,9 @@ def _publish(context: Context, arguments: list[bytes], *, is_for_shard: bool) ->
     _check_membership(context)
     server, (_, channel, message) = context.server, arguments
     awaits_commit = server.is_in_transaction or bool(context.session.needs)
-    client = (context.script_client or context.session) if server.is_in_transaction else None
+    needs = (context.script_client or context.session).needs if server.is_in_transaction else ()
     count = server.pubsub.publish(
-        channel, message, is_for_shard=is_for_shard, awaits_commit=awaits_commit, client=client
+        channel, message, is_for_shard=is_for_shard, awaits_commit=awaits_commit, needs=needs
     )
     return integer(count)
 

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from meridian_resp.routing.replicas import Replicas
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.pubsub import Publication, PubSub
-    from meridian_resp.session.session import Session
 
 logger = logging.getLogger(__name__)
 
@@ -57,8 +56,8 @@ class _Batch:
         self.size, self.work = size, work
         #: The number of its `_Confirmation`s that have not ended.
         self.waits = 0
-        #: The clients whose reads were not confirmed.
-        self.failed: set[Session] = set()
+        #: The ids of the `Publication.needs` that were not met.
+        self.failed: set[int] = set()
 
     def undo(self) -> None:
         self.messages = [one for one in self.messages if not one.awaits_commit]
@@ -69,17 +68,17 @@ class _Confirmation:
     """Waits for the reads of a client, or with None for the tick's writes. Implements `Held`."""
 
     batch: _Batch
-    client: Session | None
+    needs_id: int | None
 
     def release(self) -> None:
         self.batch.waits -= 1
 
     def fail(self, text: str, failed: Failed) -> None:
         self.batch.waits -= 1
-        if self.client is None:
+        if self.needs_id is None:
             self.batch.undo()
         else:
-            self.batch.failed.add(self.client)
+            self.batch.failed.add(self.needs_id)
 
 
 class Publishing:
@@ -110,9 +109,9 @@ class Publishing:
             batch.undo()
         if writes and any(one.awaits_commit for one in batch.messages):
             self._wait(_Confirmation(batch, None), [one.group for one in writes])
-        if clients := {one.client for one in batch.messages if one.client is not None}:
-            for client, groups in self._replicas.groups_used_by(clients).items():
-                self._wait(_Confirmation(batch, client), groups)
+        for needs in {id(one.needs): one.needs for one in batch.messages if one.needs}.values():
+            if groups := list(dict.fromkeys([group for group, need in needs if need != 1])):
+                self._wait(_Confirmation(batch, id(needs)), groups)
 
     def _wait(self, confirmation: _Confirmation, groups: list[Group]) -> None:
         confirmation.batch.waits += 1
@@ -133,7 +132,7 @@ class Publishing:
             has_new_turns |= bool(self._pubsub.had_turn)
             self._pubsub.had_turn.clear()
             for one in batch.messages:
-                if one.client in batch.failed:
+                if id(one.needs) in batch.failed:
                     continue
                 message = one.is_for_shard, one.channel, one.text
                 self._pubsub.receive(*message)

@@ -34,7 +34,7 @@ from storage.options import MEGABYTE
 from storage.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
+    from collections.abc import Callable, Iterable
     from random import Random
 
     from cluster.metadata.values import ClusterMap, MapPartition
@@ -408,14 +408,6 @@ class Replicas:
     @property
     def is_tick_abandoned(self) -> bool:
         return self._keyspace.is_abandoned
-
-    def groups_used_by(self, sessions: Container[Session]) -> dict[Session, list[Group]]:
-        """Returns the groups that each of the sessions has used in this tick above level ONE."""
-        used: dict[Session, dict[Group, None]] = {}
-        for session, _, (group, need) in self._uses:
-            if need != 1 and session in sessions:
-                used.setdefault(session, {})[group] = None
-        return {session: list(groups) for session, groups in used.items()}
 
     def take_writes(self) -> list[Write]:
         """Returns what the commands of the tick have changed."""

@@ -14,8 +14,9 @@ from meridian_resp.protocol.replies import Push, Reply, bulk, encode, integer
 from meridian_resp.session.replies import PublishedMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
+    from cluster.replication.group import Group
     from meridian_resp.session.registry import CommandSpec
     from meridian_resp.session.session import Session
 
@@ -44,7 +45,8 @@ class Publication(NamedTuple):
     Attributes:
         awaits_commit: it may reveal changes of this tick.
         is_local: it is not for the subscribers on other nodes.
-        client: the client whose transaction or script has published it.
+        needs: `Session.needs` of the transaction or script that has published it. Its later
+            commands add to this list. Forwarded requests share a session, but not this list.
     """
 
     is_for_shard: bool
@@ -52,7 +54,7 @@ class Publication(NamedTuple):
     text: bytes
     awaits_commit: bool
     is_local: bool = False
-    client: Session | None = None
+    needs: Sequence[tuple[Group, int]] = ()
 
 
 class Topics:
@@ -158,7 +160,7 @@ class PubSub:
         *,
         is_for_shard: bool = False,
         awaits_commit: bool = False,
-        client: Session | None = None,
+        needs: Sequence[tuple[Group, int]] = (),
     ) -> int:
         """Sends a message to the subscribers on all nodes; returns the number of local ones.
 
@@ -170,7 +172,7 @@ class PubSub:
             return (self.deliver_to_shard if is_for_shard else self.deliver)(channel, text)
         if len(channel) + len(text) > most:
             raise CommandError(f"ERR A message to other nodes has at most {most} bytes")
-        if not self._queue(Publication(is_for_shard, channel, text, awaits_commit, client=client)):
+        if not self._queue(Publication(is_for_shard, channel, text, awaits_commit, needs=needs)):
             raise CommandError(
                 f"ERR More than {self._queued_bytes_max} bytes of messages wait for other nodes. "
                 "Publish less at a time, or raise the option peer-queue-max"

@@ -689,6 +689,19 @@ async def test_a_failed_read_drops_only_the_messages_of_its_own_client(
     assert sorted(text for _, _, text in await subscriber.take()) == ["keyless", "one"]
 
 
+async def test_a_forwarded_message_does_not_depend_on_the_reads_of_another_client(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    subscriber, reader, publisher = [servers.connect(4) for _ in range(3)]
+    await subscriber.ask("SUBSCRIBE news")
+    await publisher.ask("CONSISTENCY ONE")
+    servers.held |= {(1, 2), (1, 3), (2, 1), (3, 1)}
+    reader.send(f"GET {A}")
+    publisher.send(request("EVAL", "return redis.call('publish', 'news', 'text')", 1, A))
+    await trio.sleep(5)
+    assert await subscriber.take() == [["message", "news", "text"]]
+
+
 @pytest.mark.parametrize("keys", [(), (A,)])
 @pytest.mark.parametrize("level", ["ONE", "QUORUM"])
 async def test_an_undone_transaction_without_writes_publishes_nothing(
