@@ -11,18 +11,20 @@ from meridian_resp.commands.declarations import KEYS
 from meridian_resp.commands.key_extraction import keys_of
 from meridian_resp.commands.needs import need_of, uses_elements
 from meridian_resp.errors import (
+    AFTER_READ_FAILURE,
     DISCARD_WITHOUT_MULTI,
     EXEC_ABORT,
     EXEC_WITHOUT_MULTI,
     NESTED_MULTI,
     OUT_OF_MEMORY,
+    UNDONE_AFTER_READ_FAILURE,
     WATCH_IN_MULTI,
     CommandError,
     exec_aborted,
 )
-from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply
+from meridian_resp.protocol.replies import NULL_ARRAY, OK, Reply, error
 from meridian_resp.session.handlers import command
-from meridian_resp.session.registry import CommandSpec, Flag, Group, Keys
+from meridian_resp.session.registry import WRITING, CommandSpec, Flag, Group, Keys
 from meridian_resp.session.script_port import ScriptFlag
 from storage import StorageError
 
@@ -91,6 +93,21 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
     finally:
         context.keyspace.end_transaction()
         _end(context)
+
+
+def undo_after_read_failure(
+    context: Context, queue: list[tuple[CommandSpec, list[bytes]]], replies: list[bytes]
+) -> None:
+    """Abandons the tick if one of the commands that have replied so far may have written."""
+    skipped = error(AFTER_READ_FAILURE)
+    for at in reversed(range(len(replies))):
+        flags, reply = queue[at][0].flags, replies[at]
+        if reply == skipped:
+            return  # the call for that command has checked the earlier ones
+        if flags & WRITING and (Flag.SCRIPT in flags or not reply.startswith(b"-")):
+            if context.keyspace.has_changes:
+                context.keyspace.abandon_tick(UNDONE_AFTER_READ_FAILURE)
+            return
 
 
 def is_no_one(arguments: list[bytes]) -> bool:

@@ -498,11 +498,6 @@ class Keyspace:
             self.abandon_tick(too_much_written(self.transaction_bytes_max))
         return self._abandoned
 
-    def undo_transaction(self, text: str) -> None:
-        """Abandons the tick with this error, unless the transaction has written nothing."""
-        if self.state.written_bytes and self.has_changes and not self._abandoned:
-            self.abandon_tick(text)
-
     def end_transaction(self) -> None:
         state = self.state
         state.is_counting = False

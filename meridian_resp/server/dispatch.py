@@ -16,7 +16,7 @@ from meridian_resp import errors
 from meridian_resp.commands.access_checks import refuse_queued, refuse_request
 from meridian_resp.commands.consistency import refusal_of_level, split_level
 from meridian_resp.commands.tracking import track_read
-from meridian_resp.commands.transactions import give_up
+from meridian_resp.commands.transactions import give_up, undo_after_read_failure
 from meridian_resp.errors import CommandError
 from meridian_resp.keyspace.jobs import NextTick, NotInMemory
 from meridian_resp.keyspace.keyspace import TICK_BATCH_BYTES_MAX
@@ -617,7 +617,7 @@ class Dispatcher:
         """Runs the queued commands of a transaction in one batch; returns the reply of EXEC."""
         queue = session.queue or []
         session.queue = None
-        replies, size, read_failures = [], 0, self.accounting.read_failures
+        replies, size, read_failures = list[bytes](), 0, self.accounting.read_failures
         for spec, given in queue:
             runnable = self._runnables.of(spec)
             level, arguments = split_level(given)
@@ -635,7 +635,7 @@ class Dispatcher:
                 outcome = self.complete(session, runnable, arguments, outcome)
             assert not isinstance(outcome, (Later, WaitForKeys)), f"{spec.full_name}: NO_MULTI"
             if self.accounting.read_failures > read_failures and spec.flags & WRITING:
-                self._keyspace.undo_transaction(errors.UNDONE_AFTER_READ_FAILURE)
+                undo_after_read_failure(self._context, queue, replies)
             reply = session.encode(outcome)
             if (size := size + len(reply)) > UNCHECKED_BYTES:
                 reply = self._limit_reply(reply, size)

@@ -20,6 +20,7 @@ from storage.records import encode_string
 from storage.sstable.metadata import TableMetadata
 from storage.sstable.reader import UnreadableTable
 from tests.harness.collection_model import parsed, use_small_limits
+from tests.harness.simulated_server import request
 from tests.meridian_resp.types.test_large_collections import NAMES, Server
 
 
@@ -84,6 +85,25 @@ def test_a_transaction_that_a_failed_read_interrupts_changes_nothing(
     assert "transaction was undone" in str(damaged.reply("MULTI", first, *rest, "EXEC"))
     assert replies(damaged, "GET count", "TTL count", "LLEN todo", "LLEN new") == ["1", -1, 2, 0]
     assert damaged.reply("INCR count") == 2
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        "DEL lock",
+        "EXPIRE long 9",
+        "LTRIM long 0 9",
+        request("FUNCTION", "LOAD", "#!lua name=a\nredis.register_function('f', function() end)"),
+    ],
+)
+def test_a_failed_read_also_undoes_writes_that_add_no_data(
+    damaged: Server, first: str | bytes
+) -> None:
+    damaged.reply("SET lock 1 EX 100", "RPUSH long" + " x" * 5000)
+    state = "EXISTS lock", "TTL long", "LLEN long", "FUNCTION LIST"
+    reply = damaged.reply("MULTI", first, "LRANGE queue 0 -1", "RPUSH new job", "EXEC")
+    assert "transaction was undone" in str(reply)
+    assert replies(damaged, *state) == [1, -1, 5000, []]
 
 
 def test_a_failed_read_after_the_last_write_leaves_a_transaction_in_effect(
