@@ -266,6 +266,8 @@ class DiskSpace:
             # Rewrites wait for a backup. A cluster node would give up its leaderships for this,
             # and so end the backup or the snapshot that has pinned the tables.
             is_delayed = self._tables.has_pins and not self._store.group_logs.is_used
+            if is_low and is_delayed:
+                reason += ", which wait for a backup or for the snapshot of a replica"
             self.shortage = Shortage(reason, is_low and (is_compacting or is_delayed))
             if before is None:
                 logger.error("%s; commands that may add data are refused", reason)

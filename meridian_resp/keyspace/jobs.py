@@ -216,7 +216,7 @@ class Jobs[D]:
         #: The keys that each job reads, and the database that it writes to.
         self._uses: dict[Job, tuple[list[tuple[D, bytes]], D | None]] = {}
         self._spare_slices = 0
-        self._are_removals_paused = False
+        self.are_removals_paused = False
         #: The loads that spare slices have finished in this tick, until they get a waiter.
         self._loaded_at_once: list[Job] = []
 
@@ -254,7 +254,7 @@ class Jobs[D]:
         if job is None or job.is_stale:
             job = Job(steps, log, locks, lockers, queue)
             if is_removal:
-                job.is_removal, job.is_paused = True, self._are_removals_paused
+                job.is_removal, job.is_paused = True, self.are_removals_paused
             if old is not None:
                 job.waiters, job.restarts = old.waiters, old.restarts + 1
                 self._end(old)
@@ -345,7 +345,7 @@ class Jobs[D]:
 
     def pause_removals(self, is_paused: bool) -> None:
         """Sets whether removals wait, because their tombstones would fill the disk."""
-        self._are_removals_paused = is_paused
+        self.are_removals_paused = is_paused
         for job in self.by_name.values():
             job.is_paused = is_paused and job.is_removal
 

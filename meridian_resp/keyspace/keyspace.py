@@ -436,7 +436,7 @@ class Keyspace:
         if new is ABSENT or new is change:
             self.large.discard(old)
         elif isinstance(change, LongRemoval):
-            self.large.shortened[database, key] = None
+            self.large.note_removal((database, key))
         if isinstance(change, Entry) and change.kind:
             self.large.adopt(change)
         is_long = size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation)

@@ -170,6 +170,12 @@ class LargeCollections:
         if is_paused:
             self.paused.update(self.shortened)
 
+    def note_removal(self, place: Place) -> None:
+        """Must be called when a command has removed a long range."""
+        self.shortened[place] = None
+        if self._state.jobs.are_removals_paused:  # a replica applies its primary's commands
+            self.paused[place] = None
+
     def swap(self, first: Database, second: Database) -> None:
         """Must be called when two databases have exchanged their contents."""
         other = {first: second, second: first}

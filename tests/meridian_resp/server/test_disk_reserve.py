@@ -336,7 +336,8 @@ async def test_deletions_leave_the_last_room_to_a_compaction_that_a_backup_delay
         async with server.engine.backups.pin_all():
             files.capacity = CAPACITY - files.free_bytes() + MEGABYTE * 9 // 20
             await trio.sleep(20)
-            assert (await client.ask("DEL 0")).startswith(NO_DELETION)
+            reply = await client.ask("DEL 0")
+            assert reply.startswith(NO_DELETION) and b"wait for a backup" in reply
         await trio.sleep(20)
         assert await client.ask("DEL 0") == b":1\r\n"
 
