@@ -392,8 +392,10 @@ async def test_flushall_makes_room_while_no_compaction_fits(autojump_clock: Cloc
             await trio.sleep(0.1)
         for _ in range(20):  # another program takes what the backlog gives up
             for number in (1, 2, 3):
-                files = servers[number].files
+                files, store = servers[number].files, servers[number].engine.store
                 files.capacity = sum(map(files.size, files.names())) + 280_000  # one flush
+                if store.log.spare is None:  # a flush begins the next segment
+                    files.capacity += store.options.segment_bytes
             await trio.sleep(0.1)
         await trio.sleep(5)
         assert all(servers[number].engine.statistics().compaction_failures for number in (1, 2, 3))

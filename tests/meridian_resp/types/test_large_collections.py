@@ -335,7 +335,7 @@ def test_a_missing_element_is_an_error_until_the_key_is_deleted(server: Server) 
     cold = server.restarted()
     assert "99 elements" in str(cold.reply("LREM l 1 x"))
     assert "missing" in str(cold.reply("LPOP l 100"))
-    failure, count = cold.reply("MULTI", "HGETALL h", "INCR n", "EXEC")
+    failure, count = cold.reply("MULTI", "HGETALL h", "EXISTS h", "EXEC")
     assert "99 elements" in str(failure) and count == 1
     assert cold.reply("DEL l", "RPUSH l x") == 1
 
