@@ -263,8 +263,8 @@ class DiskSpace:
         if reserve and room < reserve * (1 + _HYSTERESIS if before else 1):
             kept_mb = -(-reserve * self._store.options.disk_users // MEGABYTE)
             reason = f"the disk is almost full, and {kept_mb} MB are reserved for compactions"
-            # Rewrites wait for a backup. A cluster node would give up its leaderships for this,
-            # and so end the backup or the snapshot that has pinned the tables.
+            # Rewrites wait for pinned tables. On a cluster node, that is no acute shortage: the
+            # node would give up its leaderships, which would end the backup or snapshot.
             is_delayed = self._tables.has_pins and not self._store.group_logs.is_used
             if is_low and is_delayed:
                 reason += ", which wait for a backup or for the snapshot of a replica"

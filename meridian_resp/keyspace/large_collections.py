@@ -59,7 +59,7 @@ class LargeCollections:
         drafts: storage keys of markers that must be deleted, with their jobs; None for a marker
             that the engine has reported. Job names would not do: identical commands share one.
         shortened: keys with a removed range whose elements may still be in storage.
-        paused: those of them that wait for disk space. They stay cached, or they would not go on.
+        paused: those of them that wait for disk space. Eviction would stop their removal.
         discarded: values that have left the cache and are not freed yet.
         spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.
     """

@@ -185,8 +185,8 @@ class Receiving:
     wait, their links are paused until all are delivered. That slows down the senders. Links are
     not paused sooner, because messages in socket buffers are lost if their sender stops.
 
-    A node that has just joined or restarted can publish before this node has heard of that. It
-    does not repeat its messages, so they are kept for a while.
+    A node that has just joined or restarted can publish before the map or gossip has announced it.
+    It does not repeat its messages, so they are kept for a while.
     """
 
     def __init__(self, port: ClusterPort, pubsub: PubSub, monotonic: Callable[[], float]) -> None:
