@@ -236,7 +236,7 @@ class NumberedDatabases:
             self.set_position(position)
 
     def _has_only_elements(self) -> bool:
-        """Such a batch changes only drafts. A visible change also writes another record."""
+        """Returns whether the batch changes only drafts: a visible change also writes its key."""
         return all(owner_of(key) for key, _ in self.batch.entries)
 
     def _restore_position(self) -> None:

@@ -291,7 +291,11 @@ def _marker_key(context: Context, key: bytes, draft: int) -> bytes:
 
 
 def _has_draft(context: Context, key: bytes, draft: int) -> bool:
-    """Commands such as COPY write markers too, which remain for a while after the command."""
+    """Returns whether a restore has begun this draft of the key and has not finished it.
+
+    A marker does not prove that: commands such as COPY write markers too, which remain for a
+    while after the command.
+    """
     marker, live = _marker_key(context, key, draft), context.database.peek(key)
     is_in_use = isinstance(live, Entry) and live.generation == draft
     if is_in_use or context.keyspace.large.drafts.get(marker) is not None:
