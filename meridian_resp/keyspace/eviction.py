@@ -10,8 +10,7 @@ them would load it again. So a few oversized collections (above a quarter of the
 while they are in use. on_disk.py drops those that no such command uses.
 """
 
-from collections.abc import Callable, Collection, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from meridian_resp.keyspace.collection import Unloaded
@@ -37,18 +36,18 @@ class Eviction:
     """Keeps the caches of databases within a limit.
 
     Args:
-        pinned: sets of keys that stay cached, such as those that commands wait for.
+        find_pinned: returns the keys that stay cached, such as those that commands wait for.
         discard: frees a collection.
     """
 
     def __init__(
         self,
         databases: Sequence[Database],
-        pinned: Sequence[Collection[Place]],
+        find_pinned: Callable[[], Iterable[Place]],
         discard: Callable[[Live], None],
     ) -> None:
         self._databases = databases
-        self._pinned = pinned
+        self._find_pinned = find_pinned
         self._discard = discard
         #: Oversized collections that are exempt from eviction, oldest first.
         self._oversized: dict[Place, None] = {}
@@ -87,7 +86,7 @@ class Eviction:
     def _exempt_bytes(self, bytes_max: int) -> int:
         """Returns the size of the pinned and oversized values, which the limit does not count."""
         total = 0
-        for place in set(self._oversized).union(*self._pinned):
+        for place in {*self._oversized, *self._find_pinned()}:
             database, key = place
             shard = hash(key) & SHARD_MASK
             live = database.hot[shard].get(key) or database.cold[shard].get(key)
@@ -108,7 +107,7 @@ class Eviction:
         """Evicts at most `spare` bytes. `grown` bytes were added since the last call."""
         left = min(_EVICTIONS_MAX, _EVICTIONS_MIN + excess // _EXCESS_BYTES_PER_EVICTION)
         shards = SHARDS * len(self._databases)
-        kept = set(chain(*self._pinned)) | {
+        kept = set(self._find_pinned()) | {
             (database, key)
             for database, key in self._oversized
             if key in database.hot[hash(key) & SHARD_MASK]

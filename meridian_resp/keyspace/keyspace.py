@@ -123,9 +123,7 @@ class Keyspace:
         #: If not empty, this tick must not be logged, and its commands get this error.
         self._abandoned = ""
         self.large = LargeCollections(state)
-        self._eviction = Eviction(
-            state.all_databases, (state.jobs.by_place, self.large.paused), self.large.discard
-        )
+        self._eviction = Eviction(state.all_databases, self.large.find_pinned, self.large.discard)
         self.memory_limit = MemoryLimit(state)
 
     @property
@@ -436,7 +434,7 @@ class Keyspace:
         if new is ABSENT or new is change:
             self.large.discard(old)
         elif isinstance(change, LongRemoval):
-            self.large.note_removal((database, key))
+            self.large.shortened[database, key] = None
         if isinstance(change, Entry) and change.kind:
             self.large.adopt(change)
         is_long = size > _LONG_RECORD_BYTES and (isinstance(new, bytes) or not new.generation)

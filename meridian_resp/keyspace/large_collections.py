@@ -59,7 +59,6 @@ class LargeCollections:
         drafts: storage keys of markers that must be deleted, with their jobs; None for a marker
             that the engine has reported. Job names would not do: identical commands share one.
         shortened: keys with a removed range whose elements may still be in storage.
-        paused: those of them that wait for disk space. Eviction would stop their removal.
         discarded: values that have left the cache and are not freed yet.
         spare_disk_bytes: the room for drafts. The server copies it from `DiskSpace`.
     """
@@ -68,7 +67,6 @@ class LargeCollections:
         self._state = state
         self.drafts: dict[bytes, Job | None] = {}
         self.shortened: dict[Place, None] = {}
-        self.paused: dict[Place, None] = {}
         self.discarded: deque[Collection] = deque(maxlen=_DISCARDED_MAX)
         self.spare_disk_bytes = math.inf
 
@@ -140,6 +138,8 @@ class LargeCollections:
     def clean_up(self, slices: int = 1) -> bool:
         """Does a slice of the remaining work within a tick; returns whether there is more.
 
+        Must not be called while removals are paused.
+
         Args:
             slices: how many it may do while many collections have a removed range.
         """
@@ -163,25 +163,18 @@ class LargeCollections:
             slices -= cost if database.log is None else cost * _REPLICATED_COST
         return bool(self.shortened or self.discarded)
 
-    def pause_removals(self, is_paused: bool) -> None:
-        """Sets whether removals wait for disk space. Do not call `clean_up` meanwhile."""
-        self._state.jobs.pause_removals(is_paused)
-        self.paused.clear()
-        if is_paused:
-            self.paused.update(self.shortened)
+    def find_pinned(self) -> list[Place]:
+        """Returns the keys that must stay cached, because eviction would stop their work.
 
-    def note_removal(self, place: Place) -> None:
-        """Must be called when a command has removed a long range."""
-        self.shortened[place] = None
-        if self._state.jobs.are_removals_paused:  # a replica applies its primary's commands
-            self.paused[place] = None
+        These are the keys that jobs read, and those whose removal waits for disk space.
+        """
+        jobs = self._state.jobs
+        return [*jobs.by_place, *(self.shortened if jobs.are_removals_paused else ())]
 
     def swap(self, first: Database, second: Database) -> None:
         """Must be called when two databases have exchanged their contents."""
         other = {first: second, second: first}
         self.shortened = {(other.get(one, one), key): None for one, key in self.shortened}
-        if self.paused:
-            self.pause_removals(True)
 
     def _shorten(self, database: Database, key: bytes) -> bool:
         """Deletes some elements of a removed range; returns whether there are more."""

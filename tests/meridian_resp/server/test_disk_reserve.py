@@ -326,6 +326,31 @@ async def test_a_paused_removal_goes_on_although_the_cache_has_changed(
         assert server.engine.appended_offset > offset + 9000 * 20
 
 
+@pytest.mark.parametrize("is_swapped", [False, True])
+async def test_a_removal_that_begins_during_the_pause_goes_on_after_it(
+    autojump_clock: Clock, is_swapped: bool
+) -> None:
+    """A replica applies the commands of its primary although it would refuse a client's."""
+    async with small_server(CrashableFileSystem(), cache_size_mb=2) as server:
+        client, jobs = LiveClient(server.io.connect()), server.node.keyspace.jobs
+        for key in range(500):
+            await client.ask(f"SET {key} {VALUE}")
+        await client.ask("RPUSH list" + " x" * 9000)
+        server.node.expiry.is_active = False
+        jobs.pause_removals(True)
+        await client.ask("LTRIM list 0 9")
+        if is_swapped:
+            await client.ask("SWAPDB 0 1", "SELECT 1")
+        offset = server.engine.appended_offset
+        for key in range(1500):
+            await client.ask(f"GET {key % 500}")
+            await trio.sleep(0.005)
+        jobs.pause_removals(False)
+        server.node.expiry.is_active = True
+        await trio.sleep(10)
+        assert server.engine.appended_offset > offset + 9000 * 20
+
+
 async def test_deletions_leave_the_last_room_to_a_compaction_that_a_backup_delays(
     autojump_clock: Clock,
 ) -> None:
