@@ -4,6 +4,7 @@
 in a fixed order: nodes by id, ranges by slot.
 """
 
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING
 
 from cluster.redis_ids import to_redis_id
@@ -61,16 +62,31 @@ def slots_reply(picture: ClusterPicture) -> Reply:
     redis-py takes the role of a node from its first appearance, and sends SCAN, FLUSHALL and
     SCRIPT LOAD only to masters. So a node that leads any range is omitted from all ranges before
     the first one that it leads.
+
+    For reads from replicas, redis-py has one round-robin index per master. It raises IndexError if
+    that index exceeds a shorter list, unless the list has only the master. So each range shows the
+    most common number of followers of its leader, or none if it has fewer.
     """
     holders = {node.node: _holder(node) for node in picture.nodes}
     failed = {node.node for node in picture.nodes if node.is_failed}
     later = {entry.leader for entry in picture.ranges}
-    ranges: list[Reply] = []
+    followers: list[list[Reply]] = []
+    slots_by_count: defaultdict[NodeId, Counter[int]] = defaultdict(Counter)
     for entry in picture.ranges:
         later.discard(entry.leader)
         replicas = [holders[n] for n in entry.replicas if n not in later and n not in failed]
+        followers.append(replicas)
+        slots_by_count[entry.leader][len(replicas)] += entry.last - entry.first + 1
+    counts = {
+        leader: max(filter(None, slots), key=slots.__getitem__, default=0)
+        for leader, slots in slots_by_count.items()
+    }
+    ranges: list[Reply] = []
+    for entry, replicas in zip(picture.ranges, followers, strict=True):
+        count = counts[entry.leader]
+        shown = replicas[:count] if len(replicas) >= count else []
         bounds = integer(entry.first), integer(entry.last)
-        ranges.append(Array([*bounds, holders[entry.leader], *replicas]))
+        ranges.append(Array([*bounds, holders[entry.leader], *shown]))
     return Array(ranges)
 
 

@@ -1,6 +1,7 @@
 """Which node owns a slot for Redis tools and clients, with replicas and moves."""
 
 import hiredis
+import pytest
 
 from cluster import requests
 from cluster.identity import NodeId
@@ -30,14 +31,34 @@ def owner(runner: ClusterRunner, slot: int) -> NodeId:
     return node
 
 
+def listed_nodes(runner: ClusterRunner) -> list[list[str]]:
+    reader = hiredis.Reader()
+    reader.feed(runner.run("cluster slots"))
+    return [[holder[2].decode() for holder in entry[2:]] for entry in reader.gets()]
+
+
 def test_slots_lists_actual_leaders_and_names_each_as_a_master_first() -> None:
     runner = node_a(first_map(3))
     runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: C})
-    reader = hiredis.Reader()
-    reader.feed(runner.run("cluster slots"))
-    ranges = [[holder[2].decode() for holder in entry[2:]] for entry in reader.gets()]
-    assert ranges == [[to_redis_id(n) for n in nodes] for nodes in ((C, A), (B, A, C))]
+    expected = [[to_redis_id(n) for n in nodes] for nodes in ((C, A), (B, A, C))]
+    assert listed_nodes(runner) == expected
     assert runner.run("cluster shards").count(b"replica\r\n") == 4
+
+
+def test_slots_lists_no_followers_for_a_range_that_would_have_fewer_than_usual() -> None:
+    runner = node_a(first_map(3))
+    runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: A, 2: C})
+    assert [len(nodes) for nodes in listed_nodes(runner)] == [1, 1, 3, 3]
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+@pytest.mark.parametrize("dead", [(), (C,)])
+def test_the_ranges_of_a_leader_have_equally_many_followers_or_none(
+    count: int, dead: tuple[NodeId, ...]
+) -> None:
+    ranges = [nodes for nodes in listed_nodes(node_a(first_map(count), *dead)) if nodes[1:]]
+    leaders = {nodes[0] for nodes in ranges}
+    assert len({(nodes[0], len(nodes)) for nodes in ranges}) == len(leaders) == count
 
 
 def test_a_chosen_owner_is_shown_at_once_unless_it_is_down() -> None:
