@@ -54,6 +54,26 @@ def test_redis_py(nodes: list[ClusterProcess]) -> None:
         assert not any(client.exists(key) for key in KEYS)
 
 
+def test_redis_py_scans_and_flushes_all_nodes_after_a_redirection(tmp_path: Path) -> None:
+    """After MOVED to a listed follower, it would take the former leader for a replica."""
+    with cluster_of(tmp_path, 3, options=(*PATIENT, "--cluster-redirects", "yes")) as nodes:
+        form(nodes)
+        with closing(RedisCluster(host="127.0.0.1", port=nodes[0].port)) as client:
+            client.mset_nonatomic(dict.fromkeys(KEYS, 1))
+            key = max(KEYS, key=client.keyslot)
+            slot, old = client.keyslot(key), client.get_node_from_key(key)
+            new = next(node for node in client.get_primaries() if node != old)
+            client.cluster_setslot(new, client.cluster_myid(new), slot, "NODE")
+            wait_until(
+                lambda: client.exists(key) and client.get_node_from_key(key) == new,
+                60,
+                "the client is redirected",
+            )
+            assert {key.decode() for key in client.scan_iter()} == set(KEYS)
+            assert client.flushall()
+            assert not any(client.exists(key) for key in KEYS)
+
+
 @pytest.mark.skipif(
     not (shutil.which("node") and (MODULES / "ioredis").is_dir()),
     reason="node or ioredis is not installed (see .ci/node-packages)",

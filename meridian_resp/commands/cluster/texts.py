@@ -4,7 +4,6 @@
 in a fixed order: nodes by id, ranges by slot.
 """
 
-from collections import Counter, defaultdict
 from typing import TYPE_CHECKING
 
 from cluster.redis_ids import to_redis_id
@@ -57,37 +56,30 @@ def _flags(node: PicturedNode) -> list[str]:
 
 
 def slots_reply(picture: ClusterPicture) -> Reply:
-    """Returns ranges in the order of slots, each with its leader and its other live voters.
+    """Returns ranges in the order of slots, each with its leader and some of its followers.
 
-    redis-py takes the role of a node from its first appearance, and sends SCAN, FLUSHALL and
-    SCRIPT LOAD only to masters. So a node that leads any range is omitted from all ranges before
-    the first one that it leads.
+    Clients expect one role per node, so only live `slave` nodes that lead nothing are listed as
+    followers. After MOVED to a listed follower, redis-py takes the former leader for a replica of
+    all slots, and no longer sends it SCAN and FLUSHALL.
 
-    For reads from replicas, redis-py has one round-robin index per master. It raises IndexError if
-    that index exceeds a shorter list, unless the list has only the master. So each range shows the
-    most common number of followers of its leader, or none if it has fewer.
+    The ranges of one leader have equally many followers, or none. redis-py has one round-robin
+    index per master, and raises IndexError if the index exceeds a shorter list.
     """
     holders = {node.node: _holder(node) for node in picture.nodes}
-    failed = {node.node for node in picture.nodes if node.is_failed}
-    later = {entry.leader for entry in picture.ranges}
-    followers: list[list[Reply]] = []
-    slots_by_count: defaultdict[NodeId, Counter[int]] = defaultdict(Counter)
-    for entry in picture.ranges:
-        later.discard(entry.leader)
-        replicas = [holders[n] for n in entry.replicas if n not in later and n not in failed]
-        followers.append(replicas)
-        slots_by_count[entry.leader][len(replicas)] += entry.last - entry.first + 1
-    counts = {
-        leader: max(filter(None, slots), key=slots.__getitem__, default=0)
-        for leader, slots in slots_by_count.items()
-    }
-    ranges: list[Reply] = []
-    for entry, replicas in zip(picture.ranges, followers, strict=True):
-        count = counts[entry.leader]
-        shown = replicas[:count] if len(replicas) >= count else []
-        bounds = integer(entry.first), integer(entry.last)
-        ranges.append(Array([*bounds, holders[entry.leader], *shown]))
-    return Array(ranges)
+    replicas = {node.node for node in picture.nodes if node.master and not node.is_failed}
+    replicas -= {entry.leader for entry in picture.ranges}
+    followers = [[holders[n] for n in entry.replicas if n in replicas] for entry in picture.ranges]
+    counts: dict[NodeId, int] = {}
+    for entry, nodes in zip(picture.ranges, followers, strict=True):
+        if nodes:
+            counts[entry.leader] = min(len(nodes), counts.get(entry.leader, len(nodes)))
+    return Array([
+        Array([
+            integer(entry.first), integer(entry.last), holders[entry.leader],
+            *nodes[: counts.get(entry.leader)],
+        ])
+        for entry, nodes in zip(picture.ranges, followers, strict=True)
+    ])  # fmt: skip
 
 
 def _holder(node: PicturedNode) -> Reply:

@@ -37,28 +37,28 @@ def listed_nodes(runner: ClusterRunner) -> list[list[str]]:
     return [[holder[2].decode() for holder in entry[2:]] for entry in reader.gets()]
 
 
-def test_slots_lists_actual_leaders_and_names_each_as_a_master_first() -> None:
+def test_slots_lists_the_actual_leaders_and_no_master_as_a_follower() -> None:
     runner = node_a(first_map(3))
     runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: C})
-    expected = [[to_redis_id(n) for n in nodes] for nodes in ((C, A), (B, A, C))]
-    assert listed_nodes(runner) == expected
+    assert listed_nodes(runner) == [[to_redis_id(C)], [to_redis_id(B)]]
     assert runner.run("cluster shards").count(b"replica\r\n") == 4
 
 
-def test_slots_lists_no_followers_for_a_range_that_would_have_fewer_than_usual() -> None:
-    runner = node_a(first_map(3))
-    runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: A, 2: C})
-    assert [len(nodes) for nodes in listed_nodes(runner)] == [1, 1, 3, 3]
-
-
-@pytest.mark.parametrize("count", [3, 4, 5])
 @pytest.mark.parametrize("dead", [(), (C,)])
-def test_the_ranges_of_a_leader_have_equally_many_followers_or_none(
+@pytest.mark.parametrize("count", [3, 4, 5])
+def test_slots_lists_equally_many_live_replicas_in_the_ranges_of_a_leader(
     count: int, dead: tuple[NodeId, ...]
 ) -> None:
-    ranges = [nodes for nodes in listed_nodes(node_a(first_map(count), *dead)) if nodes[1:]]
-    leaders = {nodes[0] for nodes in ranges}
-    assert len({(nodes[0], len(nodes)) for nodes in ranges}) == len(leaders) == count
+    current = run(run(first_map(count), c.SetReplicates(B, A)), c.SetReplicates(C, A))
+    runner = node_a(current, *dead)
+    runner.cluster.show_leaders({
+        number: next(node for node in partition.voters if node not in (B, C))
+        for number, partition in current.partitions.items()
+    })  # fmt: skip
+    ranges = [nodes for nodes in listed_nodes(runner) if nodes[1:]]
+    listed = {node for nodes in ranges for node in nodes[1:]}
+    assert listed == {to_redis_id(node) for node in (B, C) if node not in dead}
+    assert len({(nodes[0], len(nodes)) for nodes in ranges}) == len({n[0] for n in ranges})
 
 
 def test_a_chosen_owner_is_shown_at_once_unless_it_is_down() -> None:
