@@ -107,7 +107,8 @@ class MemoryLimit:
 
     @property
     def _may_evict(self) -> bool:
-        return self._state.may_log and not self._state.is_paused
+        state = self._state
+        return state.may_log and not state.is_paused and not state.jobs.are_removals_paused
 
     @property
     def cache_bytes_max(self) -> int:

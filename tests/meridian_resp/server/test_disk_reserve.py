@@ -303,6 +303,24 @@ async def test_the_server_writes_no_tombstones_while_it_refuses_deletions(
         assert await client.take() == (b"$1\r\nx\r\n" if cause == "reader" else b"")
 
 
+async def test_eviction_waits_while_the_server_refuses_deletions(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with small_server(CrashableFileSystem()) as server:
+        client, space = LiveClient(server.io.connect()), server.engine.space
+        await client.ask(request("MSET", *[part for key in range(5000) for part in (key, 1)]))
+        monkeypatch.setattr(space, "check", lambda: None)
+        await trio.sleep(2)
+        space.shortage = Shortage("the disk is almost full", is_acute=True)
+        await trio.sleep(2)
+        assert await client.ask("CONFIG SET maxmemory 50kb maxmemory-policy allkeys-lru") == OK
+        await trio.sleep(3)
+        assert await client.ask("DBSIZE") == b":5000\r\n"
+        space.shortage = None
+        await trio.sleep(3)
+        assert 0 < int((await client.ask("DBSIZE"))[1:]) < 500
+
+
 async def test_a_paused_removal_goes_on_although_the_cache_has_changed(
     autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
