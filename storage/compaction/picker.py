@@ -27,8 +27,9 @@ come last (`free_garbage`).
 
 A merge needs room for its outputs. If its inputs are larger than the room, smaller steps replace
 it (`descend`): tables move down one by one, and a table that overlaps too many others is split
-first. The smallest step needs room for two tables. On a nearly full disk, `reclaim` takes these
-steps until all tables are in one level, and then rewrites each table once. That drops all garbage.
+first. If not even two tables fit, the larger one is halved, so the smallest step needs room for
+one table. On a nearly full disk, `reclaim` takes these steps until all tables are in one level,
+and then rewrites each table once. That drops all garbage.
 
 Tables in `busy` are damaged or belong to running jobs. No job is started that needs one of them.
 Two jobs never write the same keys of a level, because all overlapping tables of that level are
@@ -54,6 +55,9 @@ from storage.sstable.metadata import TableMetadata
 _GRANDPARENT_TABLES_MAX = 20
 _GARBAGE_SHARE_MAX = 0.25
 _SPLIT_PIECES_MAX = 8
+# On a nearly full disk, `room_bytes` leaves a third of the free space to flushes. The smallest
+# step may take that too.
+_FREE_PER_ROOM = 1.5
 
 
 @frozen
@@ -303,14 +307,27 @@ class _Planner:
         found = self._from_level(level, pointers.get(level, b""))
         assert found is not None, "the level is empty, or has busy tables"
         upper, *below = found.inputs
-        if len(below) < 2 or _fits(found, room_bytes):
+        if _fits(found, room_bytes):
             return found
+        if len(below) < 2:
+            return self._make_smaller(found, room_bytes)
         step = -(-len(below) // _SPLIT_PIECES_MAX)
         cuts = [source.table.smallest for source in below[step::step]]
         starts, ends = [upper.table.smallest, *cuts], [*cuts, upper.table.end]
         pieces = tuple(map(KeyRange, starts, ends, strict=True))
         job = self.make_job([upper], level, pointer=None)
         return evolve(job, keys=pieces, outputs_max=job.outputs_max + len(pieces))
+
+    def _make_smaller(self, job: CompactionJob, room_bytes: int) -> CompactionJob:
+        """Returns a job that halves the largest input if only that fits, or else `job`."""
+        source = max(job.inputs, key=lambda source: source.table.size)
+        table = source.table
+        if not table.size <= room_bytes * _FREE_PER_ROOM < job.input_bytes or table.entries < 2:
+            return job
+        # The last record gets its own table. Otherwise a huge one could prevent any split.
+        pieces = KeyRange(table.smallest, table.largest), KeyRange(table.largest, table.end)
+        split = self.make_job([source], source.level, pointer=None)
+        return evolve(split, keys=pieces, table_bytes=table.size // 2, outputs_max=2 + len(pieces))
 
     def merge_level0(self, skipped: int = 0) -> CompactionJob:
         """Returns the job that merges level 0 into level 1, except its newest `skipped` tables."""

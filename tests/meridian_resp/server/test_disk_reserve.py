@@ -492,3 +492,23 @@ async def test_deletions_make_room_while_no_compaction_fits(autojump_clock: Cloc
         await client.ask(*[f"DEL {key}" for key in range(180)])
         await trio.sleep(20)
         assert await client.ask("SET a 1") == OK
+
+
+async def test_deletions_make_room_although_no_merge_of_two_tables_fits(
+    autojump_clock: Clock,
+) -> None:
+    """Deletions may take half of the reserve, which leaves room for one and a half tables."""
+    files, storage = CrashableFileSystem(), SIZES | {"level1_bytes_override": MEGABYTE}
+    async with serving(files=files, storage=storage, disk_reserve_mb=1) as server:
+        client = LiveClient(server.io.connect())
+        for key in range(500):
+            await client.ask(f"SET {key} {VALUE}")
+            await trio.sleep(0.02)
+        await client.ask("SAVE")
+        await trio.sleep(5)
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE // 2
+        assert await client.ask("DEL " + " ".join(map(str, range(0, 500, 2)))) == b":250\r\n"
+        await trio.sleep(60)
+        assert await client.ask("SET a 1") == OK
+        replies = await client.ask(*[f"STRLEN {key}" for key in range(500)])
+        assert replies == b":0\r\n:8000\r\n" * 250

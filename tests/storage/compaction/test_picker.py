@@ -270,3 +270,15 @@ def test_a_merge_of_elements_can_look_up_their_collection_in_an_earlier_table():
     level0 = [TableMetadata(number, 100, element, element) for number in (4, 3, 2)]
     job = pick(version_of(level0, [owner]), LEVELED, None)
     assert owner.number not in job.numbers and owner in job.lookups
+
+
+@pytest.mark.parametrize(
+    ("room_bytes", "entries", "numbers"),
+    [(300, 10, {1, 2}), (350, 10, {2}), (350, 1, {1, 2}), (600, 10, {1, 2})],
+)
+def test_a_table_is_halved_only_if_that_fits_and_its_merge_does_not(room_bytes, entries, numbers):
+    version = version_of([], [table(1, 0, 9, 400)], [evolve(table(2, 0, 9, 500), entries=entries)])
+    job = pick(version, LEVELED, None, room_bytes=room_bytes)
+    assert job.numbers == numbers
+    if len(numbers) == 1:
+        assert (job.output_level, job.table_bytes, len(job.keys)) == (2, 250, 2)
