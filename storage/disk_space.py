@@ -280,8 +280,10 @@ class DiskSpace:
         store, compactor = self._store, self._compactor
         if store.seals or not (store.memtables()[0].puts or store.group_logs.has_changes):
             return False
-        # A compaction that has no room may fit with the new deletions.
-        if not compactor.is_descending or (compactor.has_failed and self._is_much_deleted()):
+        # A compaction that has no room may fit with the new deletions. But during its next
+        # attempt, the new log segment would take its room.
+        is_waiting = compactor.has_failed and not compactor.is_busy
+        if not compactor.is_descending or (is_waiting and self._is_much_deleted()):
             with suppress(WriteRefusedError):  # the keeper reports it
                 if store.seal_nowait():
                     self._sealed_keyspaces = set(compactor.live_keyspaces() or ())

@@ -1,6 +1,7 @@
 """A server that has filled its disk can be brought back by deleting keys."""
 
 import errno
+import math
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -11,6 +12,8 @@ import trio
 from trio.abc import Clock
 
 from meridian_resp.config.choices import CompactionStyle
+from storage.compaction.compactor import Compactor
+from storage.compaction.job import CompactionJob
 from storage.disk_space import Shortage
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
@@ -512,3 +515,30 @@ async def test_deletions_make_room_although_no_merge_of_two_tables_fits(
         assert await client.ask("SET a 1") == OK
         replies = await client.ask(*[f"STRLEN {key}" for key in range(500)])
         assert replies == b":0\r\n:8000\r\n" * 250
+
+
+def script_compactions(monkeypatch: pytest.MonkeyPatch, failing: list[bool]) -> None:
+    """Makes the next compactions fail or end without an effect. The one after them hangs."""
+
+    async def compact(compactor: Compactor, job: CompactionJob) -> None:
+        await trio.sleep(0.5 if failing else math.inf)
+        if failing.pop(0):
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(Compactor, "_compact", compact)
+
+
+async def test_no_early_flush_takes_the_room_of_a_repeated_compaction(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        await write_hash(client, 100)
+        await client.ask("SAVE")
+        script_compactions(monkeypatch, [True])
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE * 3 // 4
+        await trio.sleep(5)
+        names = files.names()
+        assert await client.ask("HDEL hash " + " ".join(map(str, range(50)))) == b":50\r\n"
+        await trio.sleep(5)
+        assert files.names() == names
