@@ -127,7 +127,7 @@ class DiskSpace:
         self._wakeup = Wakeup()
         self._is_watching = False
         self._reclaim_at = self._flushes_until = -math.inf
-        #: `Compactor.failures` when a compaction began to work with less than half the reserve.
+        #: `Compactor.failures` before the current series of failures below half the reserve.
         self._failures_before = 0
         self._sealed_keyspaces: set[int] = set()
         #: Deleted tables that have caused a flush. A damaged table can keep them on disk.
@@ -256,7 +256,7 @@ class DiskSpace:
 
     def _set_shortage(self, room: int, reserve: int) -> None:
         before, compactor, is_low = self.shortage, self._compactor, room < reserve // 2
-        if not (is_low and (compactor.is_busy or compactor.has_failed)):
+        if not (is_low and compactor.has_failed):
             self._failures_before = compactor.failures
         has_attempts = compactor.failures - self._failures_before < _ATTEMPTS_MAX
         is_compacting = compactor.is_busy or (compactor.has_failed and has_attempts)

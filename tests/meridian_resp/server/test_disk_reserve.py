@@ -542,3 +542,19 @@ async def test_no_early_flush_takes_the_room_of_a_repeated_compaction(
         assert await client.ask("HDEL hash " + " ".join(map(str, range(50)))) == b":50\r\n"
         await trio.sleep(5)
         assert files.names() == names
+
+
+async def test_each_compaction_has_its_own_attempts(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        await write_hash(client, 100)
+        await client.ask("SAVE")
+        script_compactions(monkeypatch, [True, True, False, True])
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE // 4
+        await trio.sleep(2)
+        for _ in range(40):
+            assert (await client.ask("DEL missing")).startswith(NO_DELETION)
+            await trio.sleep(0.2)
+        assert server.engine.statistics().compaction_failures == 3
