@@ -70,6 +70,20 @@ async def test_expiring_keys_do_not_use_up_the_room_of_the_followers(
     assert await servers.ask(1, "DBSIZE") == 2
 
 
+async def test_eviction_does_not_use_up_the_room_of_the_followers(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    for number in range(800):
+        await servers.ask(1, f"SET {{{A}}}{number:0400} 1 EX 3000")
+    await write_until_refused(servers, autojump_clock)
+    await servers.ask(1, "CONFIG SET maxmemory 10kb maxmemory-policy volatile-ttl")
+    await trio.sleep(5)
+    assert await servers.ask(1, f"GET {A}") == "1"
+    servers[2].files.capacity = None
+    await trio.sleep(15)
+    assert await servers.ask(1, "DBSIZE") < 100
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_leader_whose_followers_cannot_append_answers_at_one(
     servers: JoinedServers,
