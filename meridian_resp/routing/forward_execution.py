@@ -144,6 +144,9 @@ class Executor(Protocol):
     def is_late(self) -> bool:
         """Returns whether the maximum time of the tick has passed."""
 
+    def count_read_failure(self, failure: StorageError) -> bytes:
+        """Counts a request that could not read its data; returns the error reply."""
+
 
 class ProxySession(InternalSession):
     """Runs one forwarded request at a time."""
@@ -459,7 +462,7 @@ class ForwardExecution:
             self._answer(proxy, error(failure.text))
         except StorageError as failure:
             self._context.effects.clear()
-            self._answer(proxy, error(f"ERR storage can't be read: {failure}"))
+            self._answer(proxy, self._executor.count_read_failure(failure))
         if partition is None and peer.replies[-1:] == [_needs_leader(request)]:
             del peer.replies[-1]
             if request.term != ANY_TERM:

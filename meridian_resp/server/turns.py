@@ -173,6 +173,10 @@ class Turns:
         if not self._dispatcher.run_one(session, arguments):
             self.execute(session, [arguments])
 
+    def count_read_failure(self, failure: Exception) -> bytes:
+        """See `Executor.count_read_failure`."""
+        return self._dispatcher.accounting.count_read_failure(failure)
+
     def execute(self, session: Session, commands: list[list[bytes]], at: int = 0) -> None:
         """Executes commands from `at` on, up to the limit of a turn. The rest waits for later
         turns.

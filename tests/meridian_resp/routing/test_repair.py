@@ -202,10 +202,13 @@ async def damage_block(autojump_clock: Clock, servers: JoinedServers) -> Callabl
     return partial(servers[1].files.open_append(name).write_at, offset, b"x" * 100)
 
 
-async def test_a_node_is_healthy_again_after_its_repair(autojump_clock: Clock) -> None:
+@pytest.mark.parametrize("command", ["GET", "WATCH"])
+async def test_a_node_is_healthy_again_after_its_repair(
+    command: str, autojump_clock: Clock
+) -> None:
     async with joined() as servers:
         await damage_block(autojump_clock, servers)
-        assert "is damaged" in await servers.ask(1, f"GET {A}")
+        assert "is damaged" in await servers.ask(1, f"{command} {A}")
         assert health(servers[1].node)
         await wait_until(autojump_clock, lambda: not health(servers[1].node))
         assert repaired(servers)[0]
