@@ -947,7 +947,7 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "ids of 32 digits and eight zeros; the announced address; `fail?` and `fail` by its own "
         "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map; in SHARDS, a "
         "node is the master of some ranges and a replica of others; SLOTS lists no master as a "
-        "replica",
+        "replica, unless one node leads everything",
         "Ids are UUIDs. Failures are detected by gossip and heartbeats, not by votes.",
     ),
     KnownDifference(

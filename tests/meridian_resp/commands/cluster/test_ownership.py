@@ -44,8 +44,15 @@ def test_slots_lists_the_actual_leaders_and_no_master_as_a_follower() -> None:
     assert runner.run("cluster shards").count(b"replica\r\n") == 4
 
 
+def test_slots_lists_the_followers_of_a_node_that_leads_everything() -> None:
+    """Otherwise clients would know no node that they could ask after its failure."""
+    runner = node_a(first_map(3))
+    runner.cluster.show_leaders(dict.fromkeys(range(128), B))
+    assert listed_nodes(runner) == [[to_redis_id(node) for node in (B, A, C)]]
+
+
 @pytest.mark.parametrize("dead", [(), (C,)])
-@pytest.mark.parametrize("count", [3, 4, 5])
+@pytest.mark.parametrize("count", [4, 5])
 def test_slots_lists_equally_many_live_replicas_in_the_ranges_of_a_leader(
     count: int, dead: tuple[NodeId, ...]
 ) -> None:
