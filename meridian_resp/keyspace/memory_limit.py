@@ -61,7 +61,6 @@ class MemoryLimit:
         is_exceeded: there is no room for another key, and too few keys may be deleted.
         is_searching: the last tick stopped at outdated items of the expiry index. The next one
             continues the search for keys to evict.
-        waits_for_disk: a disk has no room for the tombstones of evicted keys. The server sets it.
     """
 
     def __init__(self, state: KeyspaceState) -> None:
@@ -70,7 +69,6 @@ class MemoryLimit:
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
         self.is_searching = False
-        self.waits_for_disk = False
         self._bytes_before = 0
         #: Size of the cached keys that were deleted before the limit was set.
         self._earlier_bytes = 0
@@ -109,7 +107,8 @@ class MemoryLimit:
 
     @property
     def _may_evict(self) -> bool:
-        return self._state.may_log and not self._state.is_paused and not self.waits_for_disk
+        state = self._state
+        return state.may_log and not state.is_paused and not state.jobs.are_removals_paused
 
     @property
     def cache_bytes_max(self) -> int:

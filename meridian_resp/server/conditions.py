@@ -127,11 +127,6 @@ class Conditions:
         self.cramped, self.cramped_for_growth = partitions, for_growth
         self._derive()
 
-    @property
-    def lacks_room_for_deletions(self) -> bool:
-        """Whether tombstones would take the room of a compaction, or fill the followers' logs."""
-        return bool(self.cramped) or (self.shortage is not None and self.shortage.is_acute)
-
     def replicas_refusal(self, session: Session, spec: CommandSpec, partition: int) -> str | None:
         """Returns the error for a write that the followers' disks cannot take."""
         if partition in self.cramped:

@@ -133,11 +133,13 @@ class Expiry:
 
     def _try_cycle(self, late_s: float = 0.0) -> bool:
         """Runs a cycle if possible; returns whether more keys are due."""
+        shortage = self._conditions.shortage
         # During a pause, keys would be removed from the index but could not be deleted.
         if (
             not self.is_active
             or self._engine.refusal is not None
-            or self._conditions.lacks_room_for_deletions
+            or (shortage is not None and shortage.is_acute)  # a compaction needs the room
+            or self._conditions.cramped  # deletions would use up the logs of the followers
             or self._keyspace.state.is_paused
         ):
             self._due_since_s = math.inf

@@ -477,7 +477,6 @@ class Node:
         if self.serving is not None:
             find = self.serving.replicas.core.find_cramped
             self.conditions.set_cramped(find(for_growth=False), find(for_growth=True))
-        self.keyspace.memory_limit.waits_for_disk = self.conditions.lacks_room_for_deletions
         if self.conditions.end_pause_if_over(self.io.wall_ms()):
             self._wake_waiting()
         if self.dispatcher.blocked.has_due(self.io.wall_ms()):

@@ -48,6 +48,7 @@ from storage.group_state import LiveKeyspaces, is_live
 from storage.keys import SYSTEM_PREFIX, KeyRange, keyspace_id_of, owner_of
 from storage.manifest.version import Version
 from storage.options import CompactionStrategy, StorageOptions
+from storage.sstable.bloom import FILTER_BYTES_MIN
 from storage.sstable.metadata import TableMetadata
 
 # A table is moved down without a merge only if it overlaps at most this many tables' worth of data
@@ -55,9 +56,11 @@ from storage.sstable.metadata import TableMetadata
 _GRANDPARENT_TABLES_MAX = 20
 _GARBAGE_SHARE_MAX = 0.25
 _SPLIT_PIECES_MAX = 8
-# On a nearly full disk, `room_bytes` leaves a third of the free space to flushes. The smallest
+# With less free space than the reserve, `room_bytes` leaves a third of it to flushes. The smallest
 # step may take that too.
 _FREE_PER_ROOM = 1.5
+# Halving makes two more tables, each with its own filter, properties and footer.
+_HALVING_BYTES = 2 * (FILTER_BYTES_MIN + 512)
 
 
 @frozen
@@ -322,7 +325,8 @@ class _Planner:
         """Returns a job that halves the largest input if only that fits, or else `job`."""
         source = max(job.inputs, key=lambda source: source.table.size)
         table = source.table
-        if not table.size <= room_bytes * _FREE_PER_ROOM < job.input_bytes or table.entries < 2:
+        free_bytes = room_bytes * _FREE_PER_ROOM
+        if not table.size + _HALVING_BYTES <= free_bytes < job.input_bytes or table.entries < 2:
             return job
         # The last record gets its own table. Otherwise a huge one could prevent any split.
         pieces = KeyRange(table.smallest, table.largest), KeyRange(table.largest, table.end)

@@ -38,7 +38,7 @@ HASHES_MAX = 32
 
 _HEADER = struct.Struct(">BBI")  # format, hashes, steps; M bytes follow
 HEADER_BYTES = _HEADER.size
-_FILTER_BYTES_MIN = 8192
+FILTER_BYTES_MIN = 8192
 _STEP_BITS_MAX = 14
 _SLICE_KEYS = 512
 _SLICE_BYTES = 16384
@@ -80,7 +80,7 @@ class FilterBuilder:
     def finish_slices(self) -> Generator[int, None, bytes]:
         """Does the same as `finish` in slices of a few milliseconds; yields zeros."""
         bits, hashes = self._bits_per_key, hashes_for(self._bits_per_key)
-        size = max(_FILTER_BYTES_MIN, (len(self._first) * bits + 7) // 8)
+        size = max(FILTER_BYTES_MIN, (len(self._first) * bits + 7) // 8)
         steps = min(size, 1 << min(bits, _STEP_BITS_MAX))
         planes = _Planes(size, steps, hashes)
         for _ in range(8):

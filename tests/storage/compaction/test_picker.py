@@ -273,12 +273,14 @@ def test_a_merge_of_elements_can_look_up_their_collection_in_an_earlier_table():
 
 
 @pytest.mark.parametrize(
-    ("room_bytes", "entries", "numbers"),
-    [(300, 10, {1, 2}), (350, 10, {2}), (350, 1, {1, 2}), (600, 10, {1, 2})],
+    ("room_kb", "entries", "numbers"),
+    [(300, 10, {1, 2}), (340, 10, {1, 2}), (350, 10, {2}), (350, 1, {1, 2}), (600, 10, {1, 2})],
 )
-def test_a_table_is_halved_only_if_that_fits_and_its_merge_does_not(room_bytes, entries, numbers):
-    version = version_of([], [table(1, 0, 9, 400)], [evolve(table(2, 0, 9, 500), entries=entries)])
-    job = pick(version, LEVELED, None, room_bytes=room_bytes)
+def test_a_table_is_halved_only_if_that_fits_and_its_merge_does_not(room_kb, entries, numbers):
+    """With 340 KB, the table would fit, but not the filters of its parts."""
+    larger = evolve(table(2, 0, 9, 500_000), entries=entries)
+    version = version_of([], [table(1, 0, 9, 400_000)], [larger])
+    job = pick(version, LEVELED, None, room_bytes=room_kb * 1000)
     assert job.numbers == numbers
     if len(numbers) == 1:
-        assert (job.output_level, job.table_bytes, len(job.keys)) == (2, 250, 2)
+        assert (job.output_level, job.table_bytes, len(job.keys)) == (2, 250_000, 2)
