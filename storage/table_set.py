@@ -198,6 +198,7 @@ class TableSet:
         """Makes an edit durable, and reserves file numbers (blocking, one call at a time).
 
         Raises:
+            NoRoomForEdit: this attempt has not made the edit durable.
             OSError: the edit is in doubt. The same edit must be retried before any other.
         """
         wanted = max(edit.next_file_number or 0, self._next_number)

@@ -2,6 +2,9 @@
 
 Edits are installed one at a time. If an append to the manifest fails, it is unknown whether the
 edit is durable. So the same edit is retried every second until it succeeds, and later edits wait.
+
+New tables can take the room that their own edit needs. If every attempt has shown that the edit is
+not on disk, these tables are removed, and the job fails like one whose tables did not fit.
 """
 
 import contextlib
@@ -12,6 +15,7 @@ import trio
 
 from storage.errors import StorageError
 from storage.filenames import table_name
+from storage.manifest.log import NoRoomForEdit
 from storage.wakeup import Wakeup
 from storage.wal.log_state import log_edit, log_state
 
@@ -29,6 +33,8 @@ logger = logging.getLogger(__name__)
 
 RETRY_INTERVAL_S = 1.0
 LISTING_S_MAX = 1.0
+#: Another job may have filled the disk only for a moment, so one failure does not discard tables.
+_ATTEMPTS_WITHOUT_ROOM = 3
 
 
 class Installer:
@@ -110,8 +116,8 @@ class Installer:
             on_installed: called in the same step in which the new tables become visible.
 
         Raises:
-            OSError, StorageError: a new table cannot be opened. The layout is unchanged, and the
-                new files were removed.
+            OSError, StorageError: a new table cannot be opened, or the manifest has no room for
+                it. The layout is unchanged, and the new files were removed.
         """
         async with self._lock:
             edit = make_edit()
@@ -123,7 +129,12 @@ class Installer:
             except StorageError, OSError:
                 await self.unlink([table_name(table.number) for table in new])
                 raise
-            state = await self._append(edit)
+            try:
+                state = await self._append(edit, may_give_up=bool(new))
+            except NoRoomForEdit:
+                self._tables.retired += opened.values()
+                await self._remove_retired([table_name(table.number) for table in new])
+                raise
             names = self._tables.install(state.version, opened)
             on_installed()
             tables = self._tables
@@ -153,13 +164,18 @@ class Installer:
                 await trio.lowlevel.checkpoint()
         await self.unlink(names)
 
-    async def _append(self, edit: VersionEdit) -> ManifestState:
+    async def _append(self, edit: VersionEdit, *, may_give_up: bool) -> ManifestState:
+        attempts = 0
         while True:
             try:
                 return await self._run_blocking(self._tables.append, edit)
             except OSError as error:
                 self.failures, self.failure = self.failures + 1, str(error)
                 logger.error("the manifest could not be written: %s", error)
+                attempts += 1
+                may_give_up = may_give_up and isinstance(error, NoRoomForEdit)
+                if may_give_up and attempts == _ATTEMPTS_WITHOUT_ROOM:
+                    raise
                 await trio.sleep(RETRY_INTERVAL_S)
             finally:
                 self.failure = None

@@ -13,7 +13,8 @@ is replaced atomically: a new file is written, synced and renamed, then the dire
 
 After a failed append it is unknown whether the edit is on disk. The log is then *in doubt*. The
 next append starts a new file with a snapshot. Until that has succeeded, no file may be removed
-that the doubtful edit added or removed.
+that the doubtful edit added or removed. `NoRoomForEdit` is the exception: it proves that this
+attempt has not made the edit durable.
 
 If a process dies between writing an edit (or renaming CURRENT) and the sync, the next process
 reads the edit from the page cache and treats it as valid. `settle` makes it durable before any
@@ -24,6 +25,7 @@ is damage. These bytes are on disk; see docs/formats/manifest.md.
 """
 
 import contextlib
+import errno
 import struct
 from collections.abc import Iterator, Mapping
 
@@ -54,6 +56,10 @@ _RECORD = struct.Struct(">II")
 RECORD_BYTES = _RECORD.size  # 8
 #: An edit with more bytes of keys is written as a snapshot, in several records.
 _KEY_BYTES_MAX = 256 << 20
+
+
+class NoRoomForEdit(OSError):
+    """The disk was full before the edit was complete, so no recovery can find this attempt."""
 
 
 @frozen
@@ -146,6 +152,7 @@ class ManifestLog:
 
         Raises:
             CorruptionError: the edit cannot be applied to the state. Nothing was written.
+            NoRoomForEdit: the disk is full.
             OSError: the edit is in doubt (see the module's docstring).
             ClosedError: the log is closed.
         """
@@ -157,7 +164,8 @@ class ManifestLog:
             if self._file is None or needs_snapshot or self._file.position >= self._rotate_at:
                 self._rotate(after)
             else:
-                self._file.append(encode_record(encode_edit(edit), self._seed))
+                with _before_commit():  # recovery ignores an incomplete record
+                    self._file.append(encode_record(encode_edit(edit), self._seed))
                 self._file.sync()
                 self._mark(self._file)
         except OSError:
@@ -218,14 +226,18 @@ class ManifestLog:
         seed = checksum(header)
         records = [encode_record(encode_edit(part), seed) for part in _split(state.snapshot())]
         durable = HEADER_BYTES + sum(map(len, records))
-        file = self._files.create(name)
+        with _before_commit():
+            file = self._files.create(name)
         try:
-            file.append(header + encode_mark(durable, seed) + records[0])
-            for record in records[1:]:
-                file.append(record)
-            file.sync()
-            self._files.sync_dir()
-            self._replace_current(name)
+            with _before_commit():  # recovery ignores a file that CURRENT does not name
+                file.append(header + encode_mark(durable, seed) + records[0])
+                for record in records[1:]:
+                    file.append(record)
+                file.sync()
+                self._files.sync_dir()
+                self._write_next_current(name)
+            self._is_current_doubtful = True
+            self._files.rename(temporary_name(CURRENT), CURRENT)
         except OSError:
             file.close()
             raise
@@ -237,16 +249,13 @@ class ManifestLog:
         self._is_current_doubtful = False
         self._remove_others()
 
-    def _replace_current(self, name: str) -> None:
-        temporary = temporary_name(CURRENT)
-        file = self._files.create(temporary)
+    def _write_next_current(self, name: str) -> None:
+        file = self._files.create(temporary_name(CURRENT))
         try:
             file.append(encode_current(name))
             file.sync()
         finally:
             file.close()
-        self._is_current_doubtful = True
-        self._files.rename(temporary, CURRENT)
 
     def _remove_others(self) -> None:
         for name in self._files.names():
@@ -399,6 +408,17 @@ def _split(snapshot: VersionEdit) -> list[VersionEdit]:
         *[VersionEdit(added=tuple(group)) for group in groups],
         *[VersionEdit(pointers=(pointer,)) for pointer in snapshot.pointers],
     ]
+
+
+@contextlib.contextmanager
+def _before_commit() -> Iterator[None]:
+    """Raises `NoRoomForEdit` for a full disk. Use it only where a failure leaves no valid edit."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise NoRoomForEdit(error.errno, error.strerror) from error
+        raise
 
 
 def _require_new(files: FileSystem) -> None:

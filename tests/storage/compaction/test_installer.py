@@ -2,11 +2,15 @@
 
 import errno
 from collections.abc import Callable
+from functools import partial
+from itertools import count
+from random import Random
 from typing import Any
 
 import pytest
 import trio
 import trio.testing
+from attrs import evolve
 
 from storage.blocking import BlockingRunner, run_inline
 from storage.compaction.installer import Installer
@@ -18,7 +22,7 @@ from storage.records import encode_string
 from storage.sstable.builder import TableBuilder
 from storage.store import Store
 from storage.table_set import TableSet
-from tests.harness.crashable_files import CrashableFileSystem
+from tests.harness.crashable_files import MODES, CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 
 
@@ -32,6 +36,7 @@ def make(
     builder = TableBuilder(files.create(table_name(9)), TableOptions(), number=9)
     builder.add(b"\x01a", encode_string(1, b""))
     edit = VersionEdit(added=(AddedTable(0, builder.finish()),))
+    files.sync_dir()
     return store, Installer(store, tables, run_blocking), edit
 
 
@@ -50,6 +55,67 @@ async def test_manifest_errors_are_retried(autojump_clock: trio.testing.MockCloc
         fault.active = False
     assert installed == [True]
     assert encode_string(1, b"") == store.get(b"\x01a")
+
+
+async def force_rotation(files: CrashableFileSystem, installer: Installer) -> None:
+    """Lets an append fail, so that the next one begins a new manifest."""
+    files.on_call = FailWhile(errno.EIO, lambda operation, name: operation == "append")
+    with pytest.raises(OSError, match="Input/output"):
+        await installer.new_numbers(10_000_000)
+    files.on_call = None
+
+
+def assert_recovers(files: CrashableFileSystem, tables: set[int]) -> None:
+    """Checks the layout after each kind of crash."""
+    for mode in MODES:
+        reopened = TableSet(files.crash_clone(Random(0), mode), 1 << 20)
+        reopened.open()
+        assert reopened.version.numbers() == tables and not reopened.damaged_numbers()
+
+
+@pytest.mark.parametrize("is_rotated", [False, True])
+async def test_tables_that_leave_no_room_for_their_edit_are_removed(
+    autojump_clock: trio.testing.MockClock, is_rotated: bool
+) -> None:
+    """Otherwise the edit would wait forever, and so would every edit that frees space."""
+    for free in count(0, 7):
+        files = CrashableFileSystem()
+        store, installer, edit = make(files)
+        if is_rotated:
+            await force_rotation(files, installer)
+        files.capacity = sum(map(files.size, files.names())) + free
+        try:
+            with trio.fail_after(10):
+                await installer.install(partial(evolve, edit), lambda: None)
+        except OSError as error:
+            assert error.errno == errno.ENOSPC and not files.exists(table_name(9))
+            assert store.get(b"\x01a") is None
+            assert_recovers(files, set())
+            await installer.install(VersionEdit, lambda: None)
+        else:
+            assert_recovers(files, {9})
+            break
+    assert free > 0
+
+
+@pytest.mark.parametrize("failing", ["sync", "rename"])
+async def test_tables_stay_while_their_edit_may_be_durable(
+    autojump_clock: trio.testing.MockClock, failing: str
+) -> None:
+    files = CrashableFileSystem()
+    _, installer, edit = make(files)
+    if failing == "rename":
+        await force_rotation(files, installer)
+    files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: operation == failing)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(installer.install, lambda: edit, lambda: None)
+        await trio.sleep(0.5)
+        assert installer.failure is not None
+        files.on_call = FailWhile(errno.ENOSPC, lambda operation, name: operation == "append")
+        await trio.sleep(20)
+        assert files.exists(table_name(9))
+        files.on_call = None
+    assert_recovers(files, {9})
 
 
 async def test_damaged_table_is_not_installed() -> None:
