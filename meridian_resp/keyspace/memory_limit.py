@@ -26,7 +26,7 @@ from meridian_resp.keyspace.values import ABSENT, OVERHEAD_BYTES, Entry, Live, l
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, MutableSet
+    from collections.abc import Container, Generator, Iterator, MutableSet
 
     from meridian_resp.keyspace.database import Database, KeyspaceState, Place
     from storage.group_log import GroupLog
@@ -61,6 +61,8 @@ class MemoryLimit:
         is_exceeded: there is no room for another key, and too few keys may be deleted.
         is_searching: the last tick stopped at outdated items of the expiry index. The next one
             continues the search for keys to evict.
+        cramped: partitions whose keys are not evicted, because the tombstones would fill the logs
+            of their followers. The server sets it.
     """
 
     def __init__(self, state: KeyspaceState) -> None:
@@ -69,6 +71,7 @@ class MemoryLimit:
         self.policy = EvictionPolicy.NOEVICTION
         self.is_exceeded = False
         self.is_searching = False
+        self.cramped: Container[int] = {}
         self._bytes_before = 0
         #: Size of the cached keys that were deleted before the limit was set.
         self._earlier_bytes = 0
@@ -264,7 +267,7 @@ class MemoryLimit:
             database = databases[index]
             # The counts of a partition may be estimates.
             is_exempt = only_expiring and not database.expiring and database.log is None
-            has_candidates = database.cache_bytes and not is_exempt
+            has_candidates = database.cache_bytes and not (is_exempt or self._is_cramped(database))
             step = 1 if has_candidates else SHARDS - shard
             visits += step
             if not has_candidates:
@@ -301,7 +304,9 @@ class MemoryLimit:
             database = databases.get(keyspace_id)
             if state.by_slot:
                 database = state.find_database(0, key)  # partitions share keyspace ids
-            if database is not None and (database, key) not in taken:
+            if database is not None and self._is_cramped(database):
+                state.unswept.add(database)  # the next sweep adds its keys to the index again
+            elif database is not None and (database, key) not in taken:
                 try:
                     live = database.peek(key)
                 except StorageError:
@@ -317,6 +322,9 @@ class MemoryLimit:
             if not skips_left:
                 self.is_searching = True
                 return
+
+    def _is_cramped(self, database: Database) -> bool:
+        return database.log is not None and database.log.group in self.cramped
 
 
 def _expires(live: Live) -> bool:

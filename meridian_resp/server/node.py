@@ -477,6 +477,9 @@ class Node:
         if self.serving is not None:
             find = self.serving.replicas.core.find_cramped
             self.conditions.set_cramped(find(for_growth=False), find(for_growth=True))
+            if self.keyspace.memory_limit.cramped != self.conditions.cramped:
+                self.keyspace.memory_limit.cramped = self.conditions.cramped
+                self.output.request_tick()  # it may evict the keys of these partitions again
         if self.conditions.end_pause_if_over(self.io.wall_ms()):
             self._wake_waiting()
         if self.dispatcher.blocked.has_due(self.io.wall_ms()):

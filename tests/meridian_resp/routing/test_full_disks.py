@@ -84,6 +84,28 @@ async def test_eviction_does_not_use_up_the_room_of_the_followers(
     assert await servers.ask(1, "DBSIZE") < 100
 
 
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "volatile-ttl"])
+async def test_eviction_goes_on_in_partitions_whose_followers_have_room(
+    autojump_clock: Clock, policy: str
+) -> None:
+    async with joined(5) as servers:
+        maps = Maps.starting_with(servers.map)
+        maps.move(sorted(maps.newest.partitions)[1], map(node_id, (1, 4, 5)))
+        await follow(servers, maps)
+        await servers.ask(1, *[f"SET {{{A}}}{number} 1 EX 1000" for number in range(50)])
+        await write_until_refused(servers, autojump_clock)
+        await servers.ask(1, f"CONFIG SET maxmemory 300kb maxmemory-policy {policy}")
+        for number in range(200):
+            assert await servers.ask(1, f"SET {{{KEYS[2]}}}{number} {VALUE} EX 2000") == "OK"
+        assert len(await servers.ask(1, f"KEYS {{{KEYS[2]}}}*")) < 10
+        assert len(await servers.ask(1, f"KEYS {{{A}}}[0-9]*")) == 50
+        servers[2].files.capacity = None
+        await trio.sleep(15)
+        for number in range(20):
+            await servers.ask(1, f"SET {{{KEYS[2]}}}new{number} {VALUE} EX 2000")
+        assert await servers.ask(1, f"KEYS {{{A}}}[0-9]*") == []
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_leader_whose_followers_cannot_append_answers_at_one(
     servers: JoinedServers,
