@@ -92,26 +92,46 @@ def _holder(node: PicturedNode) -> Reply:
 
 
 def shards_reply(picture: ClusterPicture, *, is_tls: bool = False) -> Reply:
-    """Returns a shard per combination of leader and voters, and an empty one per unused node."""
+    """Returns one shard per leader, and an empty one per master that leads nothing.
+
+    Each node is in exactly one shard, as in Redis. rueidis keeps only the last shard of a master.
+    """
     # Some TLS clients read only `port`.
     port_names = ("port", "tls-port") if is_tls else ("port",)
-    nodes = {node.node: node for node in picture.nodes}
-    shards: dict[tuple[NodeId, ...], list[int]] = {}
+    slots: dict[NodeId, list[int]] = {}
     for entry in picture.ranges:
-        shards.setdefault((entry.leader, *entry.replicas), []).extend((entry.first, entry.last))
+        bounds = slots.setdefault(entry.leader, [])
+        if bounds and bounds[-1] + 1 == entry.first:
+            bounds[-1] = entry.last
+        else:
+            bounds += (entry.first, entry.last)
     # A leader is still pictured as a replica if all its slots are pinned to other nodes.
-    masters = {voters[0] for voters in shards} | {n for n in nodes if not nodes[n].master}
-    shards |= {(node,): [] for node in set(nodes).difference(*shards)}
+    masters = {*slots} | {n.node for n in picture.nodes if n.is_reachable and not n.master}
+    shards: dict[NodeId, list[Reply]] = {}
+    for node in sorted(picture.nodes, key=lambda node: node.node not in masters):
+        head = _shard_head(picture, node, masters)
+        is_master = head == node.node and (head in masters or not node.master)
+        shards.setdefault(head, []).append(_shard_node(node, port_names, is_master=is_master))
     return Array([
         Map([
-            (text("slots"), array([integer(bound) for bound in bounds])),
-            (text("nodes"), Array([
-                _shard_node(nodes[n], port_names, is_master=n == voters[0] and n in masters)
-                for n in voters
-            ])),
+            (text("slots"), array([integer(bound) for bound in slots.get(head, ())])),
+            (text("nodes"), Array(shards[head])),
         ])
-        for voters, bounds in sorted(shards.items())
+        for head in sorted(shards)
     ])  # fmt: skip
+
+
+def _shard_head(picture: ClusterPicture, node: PicturedNode, masters: set[NodeId]) -> NodeId:
+    """Returns the first node of the shard that lists `node`.
+
+    An unreachable node that leads nothing is listed with a leader that it follows. As an empty
+    master, it would make the commands fail that go-redis sends to all masters.
+    """
+    if node.node in masters:
+        return node.node
+    if node.master is not None and node.master in masters:
+        return node.master
+    return next((it.leader for it in picture.ranges if node.node in it.replicas), node.node)
 
 
 def _shard_node(node: PicturedNode, port_names: Iterable[str], *, is_master: bool) -> Reply:

@@ -41,7 +41,44 @@ def test_slots_lists_the_actual_leaders_and_no_master_as_a_follower() -> None:
     runner = node_a(first_map(3))
     runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: C})
     assert listed_nodes(runner) == [[to_redis_id(C)], [to_redis_id(B)]]
-    assert runner.run("cluster shards").count(b"replica\r\n") == 4
+
+
+def listed_shards(runner: ClusterRunner) -> dict[NodeId, tuple[list[int], list[NodeId]]]:
+    """Returns the slots and the replicas of each master, and checks that no node is repeated."""
+    reader = hiredis.Reader(encoding="ascii")
+    reader.feed(runner.resp3().run("cluster shards"))
+    nodes = {to_redis_id(node): node for node in runner.cluster.map().members}
+    shards = {}
+    for shard in reader.gets():
+        master, *replicas = [nodes.pop(node["id"]) for node in shard["nodes"]]
+        roles = [node["role"] for node in shard["nodes"]]
+        assert roles == ["master"] + ["replica"] * len(replicas)
+        shards[master] = shard["slots"], replicas
+    assert not nodes
+    return shards
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+def test_shards_has_one_shard_per_leader_and_no_master_as_a_replica(count: int) -> None:
+    """rueidis keeps only the last shard of a master."""
+    runner = node_a(first_map(count))
+    runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: C})
+    shards = listed_shards(runner)
+    assert (shards.pop(C), shards.pop(B)) == (([0, 127], []), ([128, 16383], []))
+    assert list(shards.values()) == [([], [])] * (count - 2)
+
+
+def test_shards_lists_a_replica_with_its_master() -> None:
+    runner = node_a(run(first_map(3), c.SetReplicates(A, B)))
+    runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: C})
+    assert listed_shards(runner) == {C: ([0, 127], []), B: ([128, 16383], [A])}
+
+
+def test_shards_lists_a_dead_node_that_leads_nothing_as_a_replica() -> None:
+    """go-redis sends DBSIZE to all masters, including dead ones without slots."""
+    runner = node_a(first_map(3), C)
+    runner.cluster.show_leaders({**dict.fromkeys(range(128), B), 0: A})
+    assert listed_shards(runner) == {A: ([0, 127], [C]), B: ([128, 16383], [])}
 
 
 def test_slots_lists_the_followers_of_a_node_that_leads_everything() -> None:

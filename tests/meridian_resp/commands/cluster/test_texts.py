@@ -45,7 +45,8 @@ def test_a_replica_is_the_master_of_its_shard_until_it_has_handed_the_slots_back
     port.views = [member(1), member(2)]
     port.set_map(replace(plain, partitions={1: pinned}))
     port.show_leaders({1: node_id(2)})
-    ((_, slots, _, shown),) = parsed(encode(shards_reply(picture(port, 0)), 2))[0]
-    assert slots == [0, 16383]
-    roles = [(node[node.index("port") + 1], node[node.index("role") + 1]) for node in shown]
-    assert roles == [(client_port(2), "master"), (client_port(1), "replica")]
+    shards = [
+        (slots, node[node.index("port") + 1], node[node.index("role") + 1])
+        for _, slots, _, (node,) in parsed(encode(shards_reply(picture(port, 0)), 2))[0]
+    ]
+    assert shards == [([], client_port(1), "master"), ([0, 16383], client_port(2), "master")]
