@@ -418,7 +418,9 @@ class RoutedCommands:
             partitions, database = [session.partition], session.partition.database
         elif replicas.awaits_map:
             raise CommandError("CLUSTERDOWN This node does not serve any keys")
-        elif all(map(replicas.serves, covered := self._routing.find_covered(session))):
+        elif all(
+            map(replicas.serves, covered := self._routing.find_covered(session, command.is_write))
+        ):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:
             if self._routing.redirects(session):

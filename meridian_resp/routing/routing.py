@@ -143,20 +143,28 @@ class Routing:
             raise CommandError(CLUSTER_DOWN)
         return cluster_map.partitions[number]
 
-    def find_covered(self, session: Session) -> list[MapPartition]:
+    def find_covered(self, session: Session, is_write: bool) -> list[MapPartition]:
         """Returns the partitions that a command such as KEYS covers.
 
         With `cluster-redirects`, clients send it to all nodes. Each node covers the partitions
         that it leads. It also covers its leaderless partitions, because no other node would.
+
+        Clients may scan a replica instead of the leaders. So after READONLY, a replica that leads
+        nothing also reads the partitions for which CLUSTER NODES or SLOTS can list it.
         """
         cluster_map, own = self._replicas.map, self._connections.own
         if cluster_map is None:
             return []
+        master, member = None, cluster_map.members.get(own.node)
+        if member and session.is_readonly and not (is_write or own.node in self.leaders.values()):
+            master = member.replicates
         covered = []
         for partition in cluster_map.partitions.values():
             route = self.by_slot[partition.slots.ranges[0][0]]
-            if not self.redirects(session) or (
-                route.peer is own if route else own.node in cluster_map.voters_of(partition)
+            if (
+                not self.redirects(session)
+                or (route and route.peer.node in (own.node, master))
+                or ((master or not route) and own.node in cluster_map.voters_of(partition))
             ):
                 covered.append(partition)
         return covered

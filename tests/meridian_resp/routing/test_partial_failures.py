@@ -4,11 +4,12 @@ import errno
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
-from tests.harness.joined_servers import KEYS, JoinedServers, joined
+from tests.harness.joined_servers import KEYS, JoinedServers, joined, replicated_map
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
@@ -31,6 +32,36 @@ async def test_with_redirects_no_partition_is_missed_during_its_election(
         else:
             assert reply in ([A, C], ["0", [A, C]])
         assert await servers.ask(2, "KEYS *") == [B]
+
+
+async def test_with_redirects_a_replica_reads_the_keys_of_its_master_and_its_copies(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4, cluster_redirects=True) as servers:
+        current = replicated_map(4)
+        members = dict(current.members)
+        for number in (3, 4):
+            members[node_id(number)] = replace(members[node_id(number)], replicates=node_id(2))
+        servers.set_map(replace(current, members=members, epoch=current.epoch + 1))
+        await servers.settle()
+        for number, key in KEYS.items():
+            await servers.ask(number, f"SET {key} 1")
+        await trio.sleep(1)
+        assert await servers.ask(4, "KEYS *") == []
+        assert await servers.ask(4, "READONLY", "SCAN 0") == ["0", [B]]
+        assert await servers.ask(4, "READONLY", "FLUSHALL", "KEYS *") == [B]
+        assert await servers.ask(3, "READONLY", "KEYS *") == [C], "it leads a partition"
+        servers.kill(3)
+        await trio.sleep(3)
+        partitions = dict(current.partitions)
+        voters = tuple(map(node_id, (1, 2, 3)))
+        partitions[3] = replace(partitions[3], placements=(("dc1", voters),), voters=voters)
+        servers.set_map(
+            replace(current, members=members, partitions=partitions, epoch=current.epoch + 2)
+        )
+        await servers.start(3)
+        await trio.sleep(3)
+        assert await servers.ask(3, "READONLY", "SCAN 0") == ["0", [A, B, C]]
 
 
 async def test_with_redirects_flushall_fails_without_a_leader(autojump_clock: Clock) -> None:
