@@ -945,9 +945,8 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "ids of 40 random digits; an empty address until another node reports it; MYSHARDID since "
         "7.2",
         "ids of 32 digits and eight zeros; the announced address; `fail?` and `fail` by its own "
-        "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map; in SHARDS, a "
-        "node is the master of some ranges and a replica of others; SLOTS lists no master as a "
-        "replica, unless one node leads everything",
+        "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map; masters also "
+        "have copies of each other's slots, which are not listed (see [clusters](cluster.md))",
         "Ids are UUIDs. Failures are detected by gossip and heartbeats, not by votes.",
     ),
     KnownDifference(

@@ -14,7 +14,7 @@ from meridian_resp.routing.messages import ANY_TERM
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from cluster.metadata.values import MapPartition
+    from cluster.metadata.values import ClusterMap, MapPartition
     from meridian_resp.config.settings import Settings
     from meridian_resp.routing.connections import Connections, Peer
     from meridian_resp.routing.replicas import Replicas
@@ -155,9 +155,7 @@ class Routing:
         cluster_map, own = self._replicas.map, self._connections.own
         if cluster_map is None:
             return []
-        master, member = None, cluster_map.members.get(own.node)
-        if member and session.is_readonly and not (is_write or own.node in self.leaders.values()):
-            master = member.replicates
+        master = self._find_master(cluster_map) if session.is_readonly and not is_write else None
         covered = []
         for partition in cluster_map.partitions.values():
             route = self.by_slot[partition.slots.ranges[0][0]]
@@ -168,6 +166,13 @@ class Routing:
             ):
                 covered.append(partition)
         return covered
+
+    def _find_master(self, cluster_map: ClusterMap) -> NodeId | None:
+        """Returns the node whose replica this one is for cluster clients, if it is one."""
+        own, leaders = self._connections.own.node, set(self.leaders.values())
+        if own in leaders or own not in cluster_map.members:
+            return None
+        return leaders.pop() if len(leaders) == 1 else cluster_map.members[own].replicates
 
     def find_copy(self, slot: int) -> Route | None:
         """Returns the route to any replica, for a read at ONE. Raises CommandError."""

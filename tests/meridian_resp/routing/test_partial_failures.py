@@ -10,6 +10,7 @@ from trio.abc import Clock
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, replicated_map
+from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
@@ -62,6 +63,23 @@ async def test_with_redirects_a_replica_reads_the_keys_of_its_master_and_its_cop
         await servers.start(3)
         await trio.sleep(3)
         assert await servers.ask(3, "READONLY", "SCAN 0") == ["0", [A, B, C]]
+
+
+async def test_with_redirects_the_followers_of_a_sole_leader_read_its_keys(
+    autojump_clock: Clock,
+) -> None:
+    """CLUSTER SLOTS lists them as its replicas."""
+    async with joined(cluster_redirects=True) as servers:
+        for number, key in KEYS.items():
+            await servers.ask(number, f"SET {key} 1")
+        assert await servers.ask(2, "READONLY", "KEYS *") == [B]
+        maps = Maps.starting_with(servers.map)
+        for number in maps.newest.partitions:
+            maps.move(number, map(node_id, (1, 2, 3)))
+        await follow(servers, maps)
+        await trio.sleep(5)
+        assert await servers.ask(2, "KEYS *") == []
+        assert await servers.ask(2, "READONLY", "SCAN 0") == ["0", [A, B, C]]
 
 
 async def test_with_redirects_flushall_fails_without_a_leader(autojump_clock: Clock) -> None:
