@@ -59,7 +59,8 @@ class StoredDict[V](MutableMapping[bytes, V]):
         self._count += name not in self
 
     def __delitem__(self, name: bytes) -> None:
-        self._count -= 1
+        # After an accepted loss, storage may have more names than were counted.
+        self._count = max(self._count - 1, 0)
 
     def copy(self) -> StoredDict[V]:
         """Collections copy their dictionary to remove its holes. This one has none."""

@@ -192,3 +192,22 @@ def test_no_table_is_replaced_if_the_log_cannot_be_fsynced(
         patch.setattr(Engine, "sync", fail)
         assert accept_loss(table) == 1
     assert accept_loss(table) == 0
+
+
+def test_collections_with_more_elements_than_their_count_can_be_emptied(tmp_path: Path) -> None:
+    """The lost table had tombstones, so a command can remove more elements than are counted."""
+    names = [f"e{number}" for number in range(4000)]
+    pairs, removed = " ".join(f"1 {name}" for name in names), " ".join(names[:2500])
+    _, table, _ = write_tables(
+        tmp_path,
+        f"HSET h {' 1 '.join(names)} 1, SADD s {' '.join(names)}, ZADD z {pairs}",
+        f"HDEL h {removed}, SREM s {removed}, ZREM z {removed}",
+        "HSET h new 1, SADD s new, ZADD z 1 new",
+    )
+    table.unlink()
+    assert accept_loss(table) == 0
+    with running(tmp_path) as server, client_of(server.port) as client:
+        assert client.hdel("h", *names) == 4000
+        assert client.srem("s", *names) == 4000
+        assert client.zrem("z", *names) == 4000
+        assert client.dbsize() == 0
