@@ -348,6 +348,10 @@ class Unloaded:
         """Must be called after each change of the part."""
         assert self.part is not None and self.stored is not None
         self.stored.record(self.part.take_changes())
+        # After an accepted loss, a part can lose more than was counted. With a negative size,
+        # the record of the key could not be read again, not even to delete it.
+        self.part.count = max(self.part.count, 0)
+        self.part.content_bytes = max(self.part.content_bytes, 0)
         self.summary = Summary.of(self.part, removals)
 
     def take_changes(self) -> list[ChangedElement]:

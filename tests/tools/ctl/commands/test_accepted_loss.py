@@ -211,3 +211,29 @@ def test_collections_with_more_elements_than_their_count_can_be_emptied(tmp_path
         assert client.srem("s", *names) == 4000
         assert client.zrem("z", *names) == 4000
         assert client.dbsize() == 0
+
+
+def test_a_hash_with_more_bytes_than_its_summary_can_still_be_deleted(tmp_path: Path) -> None:
+    """A negative size would make the record of the key unreadable, also for DEL."""
+    pairs = " ".join(f"e{number} 1" for number in range(2000))
+    _, table, _ = write_tables(
+        tmp_path, f"HSET h {pairs} long {'x' * 100_000}", "HDEL h long", "HSET h new 1"
+    )
+    table.unlink()
+    assert accept_loss(table) == 0
+    write_tables(tmp_path, "HDEL h long")
+    with running(tmp_path) as server, client_of(server.port) as client:
+        assert client.delete("h") == 1
+
+
+def test_a_stream_with_more_entries_than_its_count_can_still_be_deleted(tmp_path: Path) -> None:
+    ids = [f"1-{number}" for number in range(1, 4001)]
+    filling = ", ".join(f"XADD x {one} f v" for one in ids)
+    _, table, _ = write_tables(
+        tmp_path, filling, f"XDEL x {' '.join(ids[1500:])}", "XADD x 2-1 f v"
+    )
+    table.unlink()
+    assert accept_loss(table) == 0
+    write_tables(tmp_path, f"XDEL x {' '.join(ids)}")
+    write_tables(tmp_path, "DEL x")
+    assert keys_of(tmp_path) == (0, [])
