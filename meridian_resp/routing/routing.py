@@ -169,7 +169,9 @@ class Routing:
 
     def _find_master(self, cluster_map: ClusterMap) -> NodeId | None:
         """Returns the node whose replica this one is for cluster clients, if it is one."""
-        own, leaders = self._connections.own.node, set(self.leaders.values())
+        # `leaders` may still have a partition whose split a failover has undone.
+        leaders = {node for n, node in self.leaders.items() if n in cluster_map.partitions}
+        own = self._connections.own.node
         if own in leaders or own not in cluster_map.members:
             return None
         return leaders.pop() if len(leaders) == 1 else cluster_map.members[own].replicates
