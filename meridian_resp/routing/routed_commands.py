@@ -423,7 +423,7 @@ class RoutedCommands:
         ):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:
-            if self._routing.redirects(session):
+            if self._routing.redirects(session) and not self._routing.find_master(session):
                 raise CommandError(NOT_READY)
             slot = slot_of_pattern(command.spec, arguments)
             if slot is None or (tagged := self._served[slot]) is None:

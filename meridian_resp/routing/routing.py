@@ -14,7 +14,7 @@ from meridian_resp.routing.messages import ANY_TERM
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from cluster.metadata.values import ClusterMap, MapPartition
+    from cluster.metadata.values import MapPartition
     from meridian_resp.config.settings import Settings
     from meridian_resp.routing.connections import Connections, Peer
     from meridian_resp.routing.replicas import Replicas
@@ -149,26 +149,29 @@ class Routing:
         With `cluster-redirects`, clients send it to all nodes. Each node covers the partitions
         that it leads. It also covers its leaderless partitions, because no other node would.
 
-        Clients may scan a replica instead of the leaders. So after READONLY, a replica that leads
-        nothing also reads the partitions for which CLUSTER NODES or SLOTS can list it.
+        Clients may scan a replica instead of its master. So after READONLY, a replica reads the
+        partitions that its master leads.
         """
         cluster_map, own = self._replicas.map, self._connections.own
         if cluster_map is None:
             return []
-        master = self._find_master(cluster_map) if session.is_readonly and not is_write else None
+        master = None if is_write else self.find_master(session)
         covered = []
         for partition in cluster_map.partitions.values():
             route = self.by_slot[partition.slots.ranges[0][0]]
-            if (
-                not self.redirects(session)
-                or (route and route.peer.node in (own.node, master))
-                or ((master or not route) and own.node in cluster_map.voters_of(partition))
+            if not self.redirects(session) or (
+                route.peer.node in (own.node, master)
+                if route
+                else own.node in cluster_map.voters_of(partition)
             ):
                 covered.append(partition)
         return covered
 
-    def _find_master(self, cluster_map: ClusterMap) -> NodeId | None:
-        """Returns the node whose replica this one is for cluster clients, if it is one."""
+    def find_master(self, session: Session) -> NodeId | None:
+        """Returns this node's master in CLUSTER SLOTS, if the client has sent READONLY."""
+        cluster_map = self._replicas.map
+        if cluster_map is None or not session.is_readonly:
+            return None
         # `leaders` may still have a partition whose split a failover has undone.
         leaders = {node for n, node in self.leaders.items() if n in cluster_map.partitions}
         own = self._connections.own.node

@@ -58,19 +58,27 @@ def _flags(node: PicturedNode) -> list[str]:
 def slots_reply(picture: ClusterPicture) -> Reply:
     """Returns ranges in the order of slots, each with its leader and some of its followers.
 
-    Clients expect one role per node, so only live `slave` nodes that lead nothing are listed as
-    followers. After MOVED to a listed follower, redis-py takes the former leader for a replica of
-    all slots, and no longer sends it SCAN and FLUSHALL. But if one node leads everything, all its
-    live followers are listed, because clients must know a node to ask after its failure.
+    Clients expect one role per node, and one master per replica. So a follower is listed only if
+    it is live, leads nothing and has named the leader in CLUSTER REPLICATE. After MOVED to a
+    listed follower, redis-py takes the former leader for a replica of all slots, and no longer
+    sends it SCAN and FLUSHALL. But if one node leads everything, all its live followers are
+    listed, because clients must know a node to ask after its failure.
 
     The ranges of one leader have equally many followers, or none. redis-py has one round-robin
     index per master, and raises IndexError if the index exceeds a shorter list.
     """
     holders = {node.node: _holder(node) for node in picture.nodes}
     leaders = {entry.leader for entry in picture.ranges}
-    live = [node for node in picture.nodes if not node.is_failed]
-    replicas = {node.node for node in live if node.master or len(leaders) == 1} - leaders
-    followers = [[holders[n] for n in entry.replicas if n in replicas] for entry in picture.ranges]
+    sole = next(iter(leaders)) if len(leaders) == 1 else None
+    masters = {
+        node.node: sole or node.master
+        for node in picture.nodes
+        if not (node.is_failed or node.node in leaders)
+    }
+    followers = [
+        [holders[node] for node in entry.replicas if masters.get(node) == entry.leader]
+        for entry in picture.ranges
+    ]
     counts: dict[NodeId, int] = {}
     for entry, nodes in zip(picture.ranges, followers, strict=True):
         if nodes:

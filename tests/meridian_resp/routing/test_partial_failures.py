@@ -35,7 +35,7 @@ async def test_with_redirects_no_partition_is_missed_during_its_election(
         assert await servers.ask(2, "KEYS *") == [B]
 
 
-async def test_with_redirects_a_replica_reads_the_keys_of_its_master_and_its_copies(
+async def test_with_redirects_a_replica_reads_the_keys_of_its_master(
     autojump_clock: Clock,
 ) -> None:
     async with joined(4, cluster_redirects=True) as servers:
@@ -62,7 +62,9 @@ async def test_with_redirects_a_replica_reads_the_keys_of_its_master_and_its_cop
         )
         await servers.start(3)
         await trio.sleep(3)
-        assert await servers.ask(3, "READONLY", "SCAN 0") == ["0", [A, B, C]]
+        assert await servers.ask(3, "READONLY", "SCAN 0") == ["0", [B]], "it has all copies"
+        (refusal,) = await servers.ask(3, "READONLY", "MULTI", "KEYS *", "EXEC")
+        assert refusal.endswith("Send KEYS on its own")
 
 
 async def test_with_redirects_the_followers_of_a_sole_leader_read_its_keys(

@@ -90,7 +90,7 @@ def test_slots_lists_the_followers_of_a_node_that_leads_everything() -> None:
 
 @pytest.mark.parametrize("dead", [(), (C,)])
 @pytest.mark.parametrize("count", [4, 5])
-def test_slots_lists_equally_many_live_replicas_in_the_ranges_of_a_leader(
+def test_slots_lists_equally_many_live_replicas_and_only_with_their_master(
     count: int, dead: tuple[NodeId, ...]
 ) -> None:
     current = run(run(first_map(count), c.SetReplicates(B, A)), c.SetReplicates(C, A))
@@ -102,7 +102,8 @@ def test_slots_lists_equally_many_live_replicas_in_the_ranges_of_a_leader(
     ranges = [nodes for nodes in listed_nodes(runner) if nodes[1:]]
     listed = {node for nodes in ranges for node in nodes[1:]}
     assert listed == {to_redis_id(node) for node in (B, C) if node not in dead}
-    assert len({(nodes[0], len(nodes)) for nodes in ranges}) == len({n[0] for n in ranges})
+    assert len({len(nodes) for nodes in ranges}) == 1
+    assert {nodes[0] for nodes in ranges} == {to_redis_id(A)}
 
 
 def test_a_chosen_owner_is_shown_at_once_unless_it_is_down() -> None:
