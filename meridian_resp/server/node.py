@@ -472,7 +472,7 @@ class Node:
         self.keyspace.large.spare_disk_bytes = self.engine.space.spare_bytes
         if (shortage := self.engine.space.shortage) != self.conditions.shortage:
             self.conditions.set_shortage(shortage)
-            self.keyspace.state.jobs.pause_removals(shortage is not None and shortage.is_acute)
+            self.keyspace.jobs.pause_removals(shortage is not None and shortage.is_acute)
             self.output.request_tick()
         if self.serving is not None:
             find = self.serving.replicas.core.find_cramped
