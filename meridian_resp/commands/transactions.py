@@ -98,7 +98,7 @@ def execute(context: Context, arguments: list[bytes]) -> Reply:
 def undo_after_read_failure(
     context: Context, queue: list[tuple[CommandSpec, list[bytes]]], replies: list[bytes]
 ) -> None:
-    """Abandons the tick if one of the commands that have replied so far may have written."""
+    """Abandons the tick if it has changes and an earlier command may have written."""
     skipped = error(AFTER_READ_FAILURE)
     for at in reversed(range(len(replies))):
         flags, reply = queue[at][0].flags, replies[at]

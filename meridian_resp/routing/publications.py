@@ -65,7 +65,7 @@ class _Batch:
 
 @attrs.frozen
 class _Confirmation:
-    """Waits for the reads of a client, or with None for the tick's writes. Implements `Held`."""
+    """Waits for one `Publication.needs`, or with None for the tick's writes; a `Held`."""
 
     batch: _Batch
     needs_id: int | None

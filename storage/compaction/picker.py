@@ -56,8 +56,8 @@ from storage.sstable.metadata import TableMetadata
 _GRANDPARENT_TABLES_MAX = 20
 _GARBAGE_SHARE_MAX = 0.25
 _SPLIT_PIECES_MAX = 8
-# With less free space than the reserve, `room_bytes` leaves a third of it to flushes. The smallest
-# step may take that too.
+# With less free space than the reserve, `Engine._compaction_room_bytes` leaves a third of it to
+# flushes. The smallest step may take that too.
 _FREE_PER_ROOM = 1.5
 # Halving makes two more tables, each with its own filter, properties and footer.
 _HALVING_BYTES = 2 * (FILTER_BYTES_MIN + 512)

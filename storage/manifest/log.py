@@ -152,7 +152,7 @@ class ManifestLog:
 
         Raises:
             CorruptionError: the edit cannot be applied to the state. Nothing was written.
-            NoRoomForEdit: the disk is full.
+            NoRoomForEdit: the disk was full, and this attempt has not made the edit durable.
             OSError: the edit is in doubt (see the module's docstring).
             ClosedError: the log is closed.
         """

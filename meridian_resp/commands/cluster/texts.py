@@ -63,6 +63,7 @@ def slots_reply(picture: ClusterPicture) -> Reply:
     listed follower, redis-py takes the former leader for a replica of all slots, and no longer
     sends it SCAN and FLUSHALL. But if one node leads everything, all its live followers are
     listed, because clients must know a node to ask after its failure.
+    `Routing.find_master` must follow the same rule.
 
     The ranges of one leader have equally many followers, or none. redis-py has one round-robin
     index per master, and raises IndexError if the index exceeds a shorter list.
