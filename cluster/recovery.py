@@ -124,14 +124,19 @@ class Recovery:
                         self._state.outbox.send(endpoint, NodeStateRequest(request_id))
 
     def _search_members(self, now: float) -> None:
-        """Contacts absent members while a recovery may be near.
+        """Contacts absent members, which may be about to recover, or may have done so.
 
         A member that was down when this node joined would otherwise recover without it.
+
+        Gossip retries only the dead members in its table. It lacks those that were unreachable
+        since this node's start, or for `dead_retention_s`. If they have declared this side lost,
+        they do not contact it either, so it would go on serving.
         """
         state = self._state
-        if state.map is not None and state.is_deserted():
-            live = {member.node for member in state.live_members()}
-            absent = [it for node, it in state.map.members.items() if node not in live]
+        if state.map is not None:
+            skipped = state.live_members() if state.is_deserted() else state.swim.members()
+            nodes = {member.node for member in skipped}
+            absent = [it for node, it in state.map.members.items() if node not in nodes]
             for member in state.rng.sample(absent, min(len(absent), _SEARCHED_MAX)):
                 state.swim.contact(state.endpoint_of(member.node) or member.endpoint, now)
 

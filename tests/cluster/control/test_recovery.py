@@ -12,6 +12,7 @@ from cluster.events import EndpointChanged
 from cluster.identity import ClusterId, Endpoint, NodeId
 from cluster.journal.journal import newest_content
 from cluster.journal.records import RecordKind
+from cluster.membership.options import SwimOptions
 from cluster.metadata.commands import (
     AcceptLoss,
     ReportVoters,
@@ -21,6 +22,7 @@ from cluster.metadata.commands import (
 )
 from cluster.metadata.values import MemberState, Predecessor
 from cluster.metadata.views import SlotView
+from cluster.options import ControlOptions
 from cluster.recovery import Recovery
 from cluster.replication.messages import JournalRecord
 from cluster.reports import CopiesReport, CopyReport, NodeReport
@@ -31,8 +33,8 @@ from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_world import SimulatedMachine
 
 
-def with_keys(count: int) -> CalmWorld:
-    world = CalmWorld(count)
+def with_keys(count: int, options: ControlOptions | None = None) -> CalmWorld:
+    world = CalmWorld(count, options=options)
     world.meet()
     for machine in world.machines:
         assert machine.node is not None
@@ -434,9 +436,9 @@ def test_halves_that_were_both_recovered_stay_apart() -> None:
     assert clusters[0] != clusters[1]
 
 
-def recover_alone(count: int) -> CalmWorld:
+def recover_alone(count: int, options: ControlOptions | None = None) -> CalmWorld:
     """The last node is cut off, and declares the others lost."""
-    world = with_keys(count)
+    world = with_keys(count, options)
     *majority, alone = world.machines
     world.network.divide({alone.port.number})
     world.run_until(lambda: len(alone.state.live_members()) == 1, 90.0)
@@ -467,6 +469,22 @@ def test_a_restarted_node_stays_if_its_cluster_has_removed_the_other_side(
     world.run(20.0)
     assert restarted.node == node
     assert map_of(restarted).cluster == map_of(asked).cluster != map_of(alone).cluster
+
+
+@pytest.mark.parametrize("is_restarted", [True, False])
+def test_the_lost_side_leaves_after_a_long_network_partition(is_restarted: bool) -> None:
+    swim = SwimOptions(join_attempts_max=2, dead_retention_s=5.0, reconnect_interval_s=5.0)
+    world = recover_alone(4, ControlOptions(swim=swim))
+    *majority, alone = world.machines
+    for machine in majority if is_restarted else ():
+        world.world.crash(machine, "kept")
+        world.world.start(machine)
+    world.run(20.0)
+    for machine in majority:
+        assert machine.map is not None and len(machine.state.swim.members()) == 3
+    world.network.heal()
+    world.run_until(lambda: all(machine.map is None for machine in majority), 60.0)
+    assert alone.map is not None
 
 
 def test_the_lost_side_leaves_although_it_has_removed_one_of_its_own_members() -> None:
