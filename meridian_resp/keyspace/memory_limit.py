@@ -180,6 +180,9 @@ class MemoryLimit:
         """Whether eviction waits, because its last entry in a full partition is uncommitted."""
         return any(log.full_index and log.applied < index for log, index in self._entries.items())
 
+    def is_cramped(self, database: Database) -> bool:
+        return database.log is not None and database.log.group in self.cramped
+
     def forget_deleted(self) -> None:
         """Removes deleted keys from the cache. Must be called after the commit of the tick."""
         deleted, self._state.deleted, self._state.deleted_bytes = self._state.deleted, {}, 0
@@ -267,7 +270,7 @@ class MemoryLimit:
             database = databases[index]
             # The counts of a partition may be estimates.
             is_exempt = only_expiring and not database.expiring and database.log is None
-            has_candidates = database.cache_bytes and not (is_exempt or self._is_cramped(database))
+            has_candidates = database.cache_bytes and not (is_exempt or self.is_cramped(database))
             step = 1 if has_candidates else SHARDS - shard
             visits += step
             if not has_candidates:
@@ -304,7 +307,7 @@ class MemoryLimit:
             database = databases.get(keyspace_id)
             if state.by_slot:
                 database = state.find_database(0, key)  # partitions share keyspace ids
-            if database is not None and self._is_cramped(database):
+            if database is not None and self.is_cramped(database):
                 state.unswept.add(database)  # the next sweep adds its keys to the index again
             elif database is not None and (database, key) not in taken:
                 try:
@@ -322,9 +325,6 @@ class MemoryLimit:
             if not skips_left:
                 self.is_searching = True
                 return
-
-    def _is_cramped(self, database: Database) -> bool:
-        return database.log is not None and database.log.group in self.cramped
 
 
 def _expires(live: Live) -> bool:

@@ -28,6 +28,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Container, Generator
 from functools import partial
+from itertools import filterfalse
 from typing import Final
 
 import trio
@@ -139,11 +140,15 @@ class Expiry:
             not self.is_active
             or self._engine.refusal is not None
             or (shortage is not None and shortage.is_acute)  # a compaction needs the room
-            or self._conditions.cramped  # deletions would use up the logs of the followers
             or self._keyspace.state.is_paused
         ):
             self._due_since_s = math.inf
             return False
+        if self._conditions.cramped:
+            # Deletions would use up the logs of the followers. The sweep deletes nothing, and
+            # eviction needs it to find the expiring keys of the other partitions.
+            self._due_since_s = math.inf
+            return self._sweep_step()
         started, databases = self._monotonic(), self._keyspace.state.all_databases
         indexes = {one.log: one.log.last for one in databases if one.log is not None}
         if self._keeps_a_log_full(indexes):
@@ -338,7 +343,9 @@ class Expiry:
         keyspace = self._keyspace
         if self._sweep is None:
             state, indexes = keyspace.state, (keyspace.expiry_index, keyspace.state.field_index)
-            opened, state.unswept = state.unswept, set()
+            # Eviction would take the keys of a cramped partition out of the index again.
+            opened = set(filterfalse(keyspace.memory_limit.is_cramped, state.unswept))
+            state.unswept -= opened
             if any(index.needs_sweep(state.now_ms) for index in indexes):
                 from_ms = state.expiry_index.begin_sweep()
                 state.field_index.begin_sweep()

@@ -106,6 +106,34 @@ async def test_eviction_goes_on_in_partitions_whose_followers_have_room(
         assert await servers.ask(1, f"KEYS {{{A}}}[0-9]*") == []
 
 
+@pytest.mark.parametrize("policy", ["volatile-lru", "volatile-ttl"])
+async def test_eviction_resumes_in_a_partition_although_another_still_has_no_room(
+    autojump_clock: Clock, policy: str
+) -> None:
+    other = f"{{{KEYS[2]}}}"
+    async with joined(5) as servers:
+        maps = Maps.starting_with(servers.map)
+        maps.move(sorted(maps.newest.partitions)[1], map(node_id, (1, 4, 5)))
+        await follow(servers, maps)
+        await servers.ask(1, *[f"SET {{{A}}}{number} 1 EX 1000" for number in range(50)])
+        for number in range(20):
+            await servers.ask(1, f"SET {other}{number} {VALUE} EX 2000")
+        await write_until_refused(servers, autojump_clock)
+        for files in servers[4].files, servers[5].files:
+            files.capacity = sum(map(files.size, files.names()))
+        reply = "OK"
+        while reply == "OK":
+            reply = await servers.ask(1, f"SET {other}big {VALUE}")
+            await trio.sleep(0.05)
+        await servers.ask(1, f"CONFIG SET maxmemory 300kb maxmemory-policy {policy}")
+        await trio.sleep(5)
+        servers[4].files.capacity = None
+        await trio.sleep(15)
+        assert await servers.ask(1, f"SET {other}new 1") == "OK"
+        assert len(await servers.ask(1, f"KEYS {other}*")) < 10
+        assert len(await servers.ask(1, f"KEYS {{{A}}}[0-9]*")) == 50
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_leader_whose_followers_cannot_append_answers_at_one(
     servers: JoinedServers,
