@@ -58,6 +58,10 @@ _LOCAL_NODES_ONLY = (
     "protected-mode is on and there is no password: only clients and nodes on this machine can"
     " connect. Set requirepass and cluster-secret, or protected-mode no on a private network."
 )
+_SMALL_RESERVE = (
+    "disk-reserve-mb is too small for the tables, so deleting keys may free no space on a full"
+    " disk. Set it to at least {}, or lower table-size-mb and memtable-size-mb."
+)
 
 
 def load(arguments: Sequence[str]) -> Settings:
@@ -101,6 +105,8 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
         settings.start_warnings += (_OTHER_PASSWORDS,)
     if settings.cluster_enabled and is_limited_to_this_machine(settings):
         settings.start_warnings += (_LOCAL_NODES_ONLY,)
+    if 0 < settings.disk_reserve_mb < (needed_mb := needed_reserve_mb(settings)):
+        settings.start_warnings += (_SMALL_RESERVE.format(needed_mb),)
     return settings
 
 
@@ -255,7 +261,17 @@ def apply(assignments: Iterable[Assignment], target: Parameters) -> Applied:
             applied.remarks.append(Remark(assignment, parameter.no_effect))
         setattr(target, parameter.attribute, parsed)
         applied.provenances[parameter.attribute] = assignment.provenance
+    if "disk_reserve_mb" not in applied.provenances:
+        target.disk_reserve_mb = max(target.disk_reserve_mb, needed_reserve_mb(target))
     return applied
+
+
+def needed_reserve_mb(parameters: Parameters) -> int:
+    """Returns the `disk-reserve-mb` that leaves room to rewrite the largest table.
+
+    Deletions may take half of the reserve. A flush writes a table as large as the memtable.
+    """
+    return 3 * max(parameters.table_size_mb, parameters.memtable_size_mb)
 
 
 def _words(parameter: Parameter, assignment: Assignment) -> Sequence[str]:

@@ -23,6 +23,7 @@ from meridian_resp.config.loading import (
     apply,
     broken_relations,
     is_toml_file,
+    needed_reserve_mb,
     set_defaults,
     unknown_key,
 )
@@ -155,6 +156,8 @@ def _differing(text: str, path: Path, current: Parameters) -> list[Parameter]:
         restarted.user = current.user  # ACL SAVE writes them
     elif restarted.acl_pubsub_default != current.acl_pubsub_default and current.user:
         restarted.user = NO_USERS  # their lines would get another meaning
+    if needed_reserve_mb(restarted) < needed_reserve_mb(current) > current.disk_reserve_mb:
+        restarted.disk_reserve_mb = -1  # the new sizes would raise its default
     if any(DUPLICATE in problem for problem in problems):
         raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
     return [

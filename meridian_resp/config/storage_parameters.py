@@ -44,7 +44,8 @@ class StorageParameters(SearchParameters):
     disk_reserve_mb: int = integer(
         "disk-reserve-mb", 192, 0, 1 << 20, Section.STORAGE,
         "Free disk space that is kept for deleting keys and for the compactions that follow. With"
-        " less, commands that may add data are refused. It should be three times table-size-mb."
+        " less, commands that may add data are refused. It should be three times table-size-mb or"
+        " memtable-size-mb, whichever is larger; the default grows to that."
         " The reserve is at most 1.5 times the size of the data; 0 turns it off.",
         unit="MB", change=Change.HOOK,
     )

@@ -289,6 +289,33 @@ def test_a_node_can_listen_on_all_addresses() -> None:
     assert "only clients and nodes on this machine can connect" in warning
 
 
+@pytest.mark.parametrize(
+    ("line", "reserve_mb", "is_too_small"),
+    [
+        ("--table-size-mb 256", 768, False),
+        ("--memtable-size-mb 128", 384, False),
+        ("--table-size-mb 8 --memtable-size-mb 8", 192, False),
+        ("--table-size-mb 8 --memtable-size-mb 8 --disk-reserve-mb 24", 24, False),
+        ("--disk-reserve-mb 192 --table-size-mb 256", 192, True),
+        ("--disk-reserve-mb 0", 0, False),
+    ],
+)
+def test_the_disk_reserve_has_room_for_the_largest_tables(
+    line: str, reserve_mb: int, is_too_small: bool
+) -> None:
+    settings = load(line.split())
+    assert settings.disk_reserve_mb == reserve_mb
+    assert ["at least 768" in one for one in settings.start_warnings] == [True] * is_too_small
+
+
+@pytest.mark.parametrize("name", ["redis.conf", "meridian.toml"])
+@pytest.mark.parametrize("given", [[], ["--disk-reserve-mb", "192"]])
+def test_a_rewritten_file_keeps_the_reserve(tmp_path: Path, name: str, given: list[str]) -> None:
+    (file := tmp_path / name).touch()
+    rewrite(load([str(file), "--table-size-mb", "256", *given]))
+    assert load([str(file)]).disk_reserve_mb == (192 if given else 768)
+
+
 def test_a_public_gossip_port_needs_a_secret() -> None:
     """Certificates are not enough, because datagrams are authenticated with the secret."""
     (problem,) = broken_relations(member(bind=("10.0.0.1",)))
