@@ -72,6 +72,9 @@ _AFTER_SHORTAGE_S: Final = 30.0
 _WASTE_MAX: Final = 4
 #: After that, they may waste the size of the reserve in this time: 55 GB a day by default.
 _WASTE_S: Final = 300.0
+#: The pause ends when the memtables and level 0 take this fraction of the reserve. Deletions are
+#: accepted during the pause, so their tombstones would take the room that the rewrites need.
+_WRITTEN_MAX: Final = 1 / 8
 #: The interval of the search for large deletions.
 _SEARCH_INTERVAL_S: Final = 30.0
 #: Deleted tables of this size, as a fraction of a log segment, are worth an early flush.
@@ -218,7 +221,9 @@ class DiskSpace:
 
     def _forgive_waste(self, reserve: int) -> None:
         left = self._compactor.wasted_bytes - int(reserve * _RECLAIM_INTERVAL_S / _WASTE_S)
-        self._compactor.wasted_bytes = 0 if self._is_much_deleted() else max(0, left)
+        written = self._store.unflushed_bytes() + self._tables.version.level_bytes(0)
+        is_needed = written > reserve * _WRITTEN_MAX or self._is_much_deleted()
+        self._compactor.wasted_bytes = 0 if is_needed else max(0, left)
 
     def _is_much_deleted(self) -> bool:
         """Looks for an emptied database, many changed records, or a deleted large collection.

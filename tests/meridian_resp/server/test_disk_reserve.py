@@ -437,6 +437,29 @@ async def test_rewrites_that_free_nothing_pause_until_more_is_deleted(
         assert await client.ask("SET a 1") == OK
 
 
+async def test_tombstones_do_not_take_the_reserve_while_rewrites_pause(
+    autojump_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In a large store, a full memtable has less than a 32nd of the records."""
+    monkeypatch.setattr("storage.disk_space.WORTH", 0)
+    parts = [[f"{part}:{key:0500}" for key in range(20)] for part in range(110)]
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        for keys in parts:
+            assert await client.ask("MSET " + " 1 ".join(keys) + " 1") == OK
+        await client.ask("SET a 1", "SAVE")
+        await trio.sleep(5)
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE * 15 // 16
+        await client.ask("DEL a")
+        await trio.sleep(5)
+        server.engine._compactor.wasted_bytes = 100 * MEGABYTE
+        for keys in parts:
+            assert await client.ask(request("DEL", *keys)) == b":20\r\n"
+            await trio.sleep(0.05)
+        await trio.sleep(5)
+        assert await client.ask("SET a 1") == OK
+
+
 async def test_segments_that_wait_for_the_archive_do_not_count_as_free(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
