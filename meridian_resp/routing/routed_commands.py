@@ -18,6 +18,7 @@ from cluster.slots import slot_of
 from meridian_resp.commands.access_checks import refuse_queued
 from meridian_resp.commands.consistency import at_level, split_level
 from meridian_resp.commands.key_extraction import keys_of
+from meridian_resp.commands.keyspace import scan_cursor
 from meridian_resp.commands.tracking import track_forwarded
 from meridian_resp.commands.transactions import give_up
 from meridian_resp.errors import CommandError, exec_aborted
@@ -55,6 +56,7 @@ from storage import StorageError
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
+    from cluster.metadata.values import MapPartition
     from meridian_resp.keyspace.database import Database
     from meridian_resp.protocol.replies import Reply
     from meridian_resp.routing.connections import Connections
@@ -418,9 +420,7 @@ class RoutedCommands:
             partitions, database = [session.partition], session.partition.database
         elif replicas.awaits_map:
             raise CommandError("CLUSTERDOWN This node does not serve any keys")
-        elif all(
-            map(replicas.serves, covered := self._routing.find_covered(session, command.is_write))
-        ):
+        elif all(map(replicas.serves, covered := self._find_covered(command, context, arguments))):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:
             if self._routing.redirects(session) and not self._routing.find_master(session):
@@ -446,6 +446,13 @@ class RoutedCommands:
         if isinstance(outcome, Slices):
             self._watch_over(outcome, command, context, arguments, partitions, database)
         return outcome
+
+    def _find_covered(
+        self, command: _Command, context: Context, arguments: list[bytes]
+    ) -> list[MapPartition]:
+        if command.spec.name == "scan" and not context.server.is_in_transaction:
+            return self._routing.find_scanned(context.session, scan_cursor(arguments[1]))
+        return self._routing.find_covered(context.session, command.is_write)
 
     # --- scripts ---
 

@@ -167,6 +167,19 @@ class Routing:
                 covered.append(partition)
         return covered
 
+    def find_scanned(self, session: Session, cursor: int) -> list[MapPartition]:
+        """Returns the partitions that SCAN covers, including those with which the scan began.
+
+        A cluster client may have passed these slots on their new leader, or may not know it.
+        """
+        covered = self.find_covered(session, is_write=False)
+        if not cursor:
+            session.scanned = covered
+        if session.scanned == covered or self._replicas.map is None:
+            return covered
+        slots = SlotSet.union([one.slots for one in (*covered, *session.scanned)])
+        return [one for one in self._replicas.map.partitions.values() if one.slots & slots]
+
     def find_master(self, session: Session) -> NodeId | None:
         """Returns this node's master in CLUSTER SLOTS, if the client has sent READONLY."""
         cluster_map = self._replicas.map

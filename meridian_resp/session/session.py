@@ -15,6 +15,7 @@ from meridian_resp.protocol.requests import RequestParser
 from meridian_resp.session.replies import MUTED, LongReply, PendingReply, PushedMessage, ReplyQueue
 
 if TYPE_CHECKING:
+    from cluster.metadata.values import MapPartition
     from cluster.replication.group import Group
     from meridian_resp.keyspace.database import Database
     from meridian_resp.keyspace.jobs import Job
@@ -213,6 +214,7 @@ class Session:
         "replies",
         "reply_bytes",
         "reply_mode",
+        "scanned",
         "shard_channels",
         "soft_limit_since_s",
         "tracking",
@@ -361,6 +363,8 @@ class Session:
         self.is_direct = False
         #: After READONLY, any replica may answer reads.
         self.is_readonly = False
+        #: The partitions that the latest SCAN with cursor 0 has covered.
+        self.scanned: list[MapPartition] = []
         #: The quorums that the replies of this tick need, as in `Replicator.wait`.
         self.needs: list[tuple[Group, int]] = []
         #: The newest pending request of each slot (`routing.forwarding.Request`).
