@@ -59,6 +59,8 @@ class Routing:
         wanted: the nodes to which this one needs a connection.
         is_down: all requests are refused, because of `cluster-require-full-coverage`.
         lost_routes: rises whenever a route ends or the slots of the partitions change.
+        leader_epoch: changes when a partition loses its leader, and when it has one again. It is
+            derived from the terms, so a restart does not set it back.
     """
 
     def __init__(self, replicas: Replicas, connections: Connections, settings: Settings) -> None:
@@ -74,6 +76,9 @@ class Routing:
         self.wanted: set[NodeId] = set()
         self.is_down = False
         self.lost_routes = 0
+        #: The term of each partition's latest route.
+        self._terms: dict[int, int] = {}
+        self.leader_epoch = 0
 
     def change_map(self) -> None:
         """Reads the map again. Call `update` afterwards."""
@@ -89,6 +94,7 @@ class Routing:
                     self._numbers[first : last + 1] = [number] * (last - first + 1)
         if cluster_map is None:
             self.leaders, self.leaderless, self.wanted = {}, {}, set()
+            self._terms, self.leader_epoch = {}, 0
             return
         self.is_down = self._settings.cluster_require_full_coverage and None in self._numbers
         self.wanted.intersection_update(cluster_map.members)
@@ -113,7 +119,7 @@ class Routing:
                 continue
             route = None if peer is None else Route(peer, group, term)
             if peer is not None:
-                self.leaders[number] = peer.node
+                self.leaders[number], self._terms[number] = peer.node, term
             elif self.wanted.issuperset(self._find_voters(partition)):
                 leaderless[number] = self.leaderless.get(number, now)
                 self._show_successor(partition)
@@ -122,6 +128,7 @@ class Routing:
                     self.lost_routes += self.by_slot[first] is not None
                     self.by_slot[first : last + 1] = [route] * (last - first + 1)
         self.leaderless = leaderless
+        self.leader_epoch = 2 * sum(self._terms.values()) + len(leaderless)
 
     def _show_successor(self, partition: MapPartition) -> None:
         """Sends cluster clients to a live replica during an election. Their requests wait there.

@@ -74,6 +74,7 @@ class ReplicationHealth:
             connected=tuple(map(NodeId, sorted(self._connections.by_node.keys() - missing))),
             ahead=tuple(sorted(filter(self._replicas.is_ahead_of_map, self._replicas.served))),
             stalled=tuple(sorted(stalled)),
+            leader_epoch=routing.leader_epoch,
         )
 
     def log_changes(self, now: float) -> None:

@@ -137,6 +137,7 @@ class ReplicationStatus:
         connected: the other nodes that answer on a data connection.
         ahead: partitions led here whose log has a split that the map lacks.
         stalled: partitions whose leader does not serve, because it cannot commit.
+        leader_epoch: changes when a partition loses or gets a leader.
     """
 
     partitions: int
@@ -145,6 +146,7 @@ class ReplicationStatus:
     connected: tuple[NodeId, ...]
     ahead: tuple[int, ...] = ()
     stalled: tuple[int, ...] = ()
+    leader_epoch: int = 0
 
     @property
     def unavailable(self) -> tuple[int, ...]:

@@ -101,6 +101,7 @@ def cluster_info(context: Context, arguments: list[bytes]) -> Reply:
         ),
         port.statistics(),
         epoch=0 if cluster_map is None else cluster_map.epoch,
+        leader_epoch=replication.leader_epoch if replication else 0,
         needs_coverage=context.settings.cluster_require_full_coverage,
     )
     return Verbatim(lines.encode())

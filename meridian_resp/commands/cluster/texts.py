@@ -156,9 +156,18 @@ def _shard_node(node: PicturedNode, port_names: Iterable[str], *, is_master: boo
 
 
 def info_text(
-    picture: ClusterPicture, statistics: ClusterStatistics, *, epoch: int, needs_coverage: bool
+    picture: ClusterPicture,
+    statistics: ClusterStatistics,
+    *,
+    epoch: int,
+    leader_epoch: int,
+    needs_coverage: bool,
 ) -> str:
-    """Returns the lines of CLUSTER INFO; `epoch` is the epoch of the map, or 0 without a map."""
+    """Returns the lines of CLUSTER INFO; `epoch` is the epoch of the map, or 0 without a map.
+
+    `leader_epoch` is added to the config epochs. Valkey GLIDE scans a node again if its epoch has
+    changed, and otherwise assumes that it has led its present slots during the whole scan.
+    """
     assigned, failed = sum([len(node.slots) for node in picture.nodes]), picture.unserved_slots()
     suspected = min(
         assigned - failed, sum([len(n.slots) for n in picture.nodes if n.is_suspected])
@@ -175,8 +184,8 @@ def info_text(
     lines += [
         ("cluster_known_nodes", len(picture.nodes)),
         ("cluster_size", sum([len(node.slots) > 0 for node in picture.nodes])),
-        ("cluster_current_epoch", max([node.config_epoch for node in picture.nodes])),
-        ("cluster_my_epoch", picture.own.config_epoch),
+        ("cluster_current_epoch", max([it.config_epoch for it in picture.nodes]) + leader_epoch),
+        ("cluster_my_epoch", picture.own.config_epoch + leader_epoch),
         *_message_lines(statistics),
         ("total_cluster_links_buffer_limit_exceeded", statistics.peers.dropped),
         ("meridian_map_epoch", epoch),

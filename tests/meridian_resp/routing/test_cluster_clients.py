@@ -1,5 +1,6 @@
 """What cluster clients need from a node while the leaders of partitions change."""
 
+import trio
 from trio.abc import Clock
 
 from tests.harness.fake_cluster import node_id
@@ -33,3 +34,29 @@ async def test_a_scan_keeps_the_partitions_with_which_it_began(autojump_clock: C
             found += more
         assert sorted(found) == sorted(keys)
         assert await client.ask("SCAN 0") == ["0", []]
+
+
+async def epochs(servers: JoinedServers, number: int) -> tuple[int, int]:
+    lines = (await servers.ask(number, "CLUSTER INFO")).split()
+    fields = dict(line.split(":") for line in lines)
+    return int(fields["cluster_my_epoch"]), int(fields["cluster_current_epoch"])
+
+
+async def test_the_epoch_rises_with_each_change_of_leader(autojump_clock: Clock) -> None:
+    """Valkey GLIDE scans a node again if its epoch has changed during the scan."""
+    async with joined(cluster_redirects=True) as servers:
+        seen = [await epochs(servers, 1)]
+        await trio.sleep(10)
+        assert await epochs(servers, 1) == seen[0]
+        for leader in (1, 2):
+            await hand_over(servers, 2, leader)
+            seen.append(await epochs(servers, 1))
+        assert (await epochs(servers, 3))[1] == seen[-1][1]
+        servers.latency = lambda: 0.01
+        servers.kill(3)
+        for wait_s in (0.015, 3):  # during the election, and after it
+            await trio.sleep(wait_s)
+            seen.append(await epochs(servers, 1))
+        own = [mine for mine, _ in seen]
+        assert own == sorted(set(own))
+        assert all(mine <= current for mine, current in seen)
