@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from cluster.slots import slot_of
 from cluster.transport.frames import FRAME_BYTES_MAX
 from cluster.transport.messages import Publications
 from meridian_resp.session.pubsub import CONGESTED_BYTES
@@ -28,8 +29,10 @@ if TYPE_CHECKING:
     from cluster.replication.quorum_waits import Failed
     from cluster.replication.sender import Write
     from meridian_resp.routing.replicas import Replicas
+    from meridian_resp.routing.routing import Routing
     from meridian_resp.session.cluster_port import ClusterPort
     from meridian_resp.session.pubsub import Publication, PubSub
+    from meridian_resp.session.session import Session
 
 logger = logging.getLogger(__name__)
 
@@ -45,6 +48,10 @@ _RESUME_AFTER_S: Final = 1.0
 #: How long the messages of an unknown node are kept. The map or gossip may be about to name it.
 _UNKNOWN_S: Final = 10.0
 _LOST: Final = "Published messages of the node at %s are lost: %s"
+#: How ioredis names the connections for its shard channels.
+_IOREDIS_NAME: Final = b"ioredis-cluster(ssubscriber)"
+#: Time after the last change of leader in which all nodes are expected to learn of it.
+_SETTLE_S: Final = 1.0
 
 
 class _Batch:
@@ -243,6 +250,42 @@ class Receiving:
         self._taken_bytes, self._interrupted_at = 0, math.inf
         while self._paused:
             self._paused.pop().is_paused = False
+
+
+class MovedSubscribers:
+    """Finds the connections of ioredis whose shard channels have got another leader.
+
+    A subscription works on any node, so other clients keep theirs. But ioredis also subscribes at
+    the new leader, and would get each message twice. It subscribes again if it is disconnected.
+    The `sunsubscribe` that Redis sends is no alternative: ioredis 5 does not expect it.
+
+    Connections are checked once per change, because a client may be unable to reach the leader.
+    """
+
+    def __init__(self, port: ClusterPort, routing: Routing, pubsub: PubSub) -> None:
+        self._port = port
+        self._routing = routing
+        self._pubsub = pubsub
+        self._leader_epoch = 0
+        self._check_at = math.inf
+
+    def find(self, now: float) -> set[Session]:
+        """Must be called regularly."""
+        if self._leader_epoch != self._routing.leader_epoch:
+            self._leader_epoch, self._check_at = self._routing.leader_epoch, now + _SETTLE_S
+        if now < self._check_at:
+            return set()
+        self._check_at = math.inf
+        return {
+            session
+            for channel, sessions in self._pubsub.shard_channels.subscribers.items()
+            for session in sessions
+            if session.name.startswith(_IOREDIS_NAME) and self._is_led_elsewhere(channel)
+        }
+
+    def _is_led_elsewhere(self, channel: bytes) -> bool:
+        route = self._routing.by_slot[slot_of(channel)]
+        return route is not None and route.peer.node != self._port.own_id
 
 
 def _size_of(messages: list[tuple[bool, bytes, bytes]]) -> int:

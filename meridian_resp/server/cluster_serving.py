@@ -23,7 +23,7 @@ from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.connections import Connections
 from meridian_resp.routing.forwarding import Forwarding
 from meridian_resp.routing.gathering import Gathering
-from meridian_resp.routing.publications import Publishing, Receiving
+from meridian_resp.routing.publications import MovedSubscribers, Publishing, Receiving
 from meridian_resp.routing.replicas import Replicas
 from meridian_resp.routing.routed_commands import RoutedCommands
 from meridian_resp.routing.routing import Routing
@@ -154,6 +154,7 @@ class ClusterServing:
         self.health = ReplicationHealth(self.replicas, self.routing, self.connections)
         self._publishing = Publishing(parts.port, self.replicas, pubsub)
         self._receiving = Receiving(parts.port, pubsub, monotonic)
+        self._moved_subscribers = MovedSubscribers(parts.port, self.routing, pubsub)
         self._output = output
         self._pubsub = pubsub
         self._settings = settings
@@ -323,6 +324,8 @@ class ClusterServing:
         self.forwarding.check()
         self._feed.check(now)
         self._receiving.check_senders(now)
+        for session in self._moved_subscribers.find(now):
+            self._output.close_after_output(session, "its shard channel has another leader")
         self.execution.retry_held()
         self.replicas.decline_if_refusing()
         self.health.log_changes(now)

@@ -1,5 +1,6 @@
 """What cluster clients need from a node while the leaders of partitions change."""
 
+import pytest
 import trio
 from trio.abc import Clock
 
@@ -60,3 +61,26 @@ async def test_the_epoch_rises_with_each_change_of_leader(autojump_clock: Clock)
         own = [mine for mine, _ in seen]
         assert own == sorted(set(own))
         assert all(mine <= current for mine, current in seen)
+
+
+@pytest.mark.parametrize("redirects", [False, True])
+async def test_only_ioredis_must_subscribe_again_if_its_shard_channel_has_moved(
+    redirects: bool, autojump_clock: Clock
+) -> None:
+    """It subscribes at the new leader without unsubscribing, and would get each message twice."""
+    async with joined(cluster_redirects=redirects) as servers:
+        plain, moved, unmoved = servers.connect(1), servers.connect(1), servers.connect(3)
+        await plain.ask(f"SSUBSCRIBE {A}")
+        await moved.ask("CLIENT SETNAME ioredis-cluster(ssubscriber):app", f"SSUBSCRIBE {A}")
+        await unmoved.ask("CLIENT SETNAME ioredis-cluster(ssubscriber)", f"SSUBSCRIBE {C}")
+        await trio.sleep(3)
+        assert not moved.socket.is_closed
+        await hand_over(servers, 1, 2)
+        await servers.ask(2, f"SPUBLISH {A} a", f"SPUBLISH {C} c")
+        assert moved.socket.is_closed
+        assert await plain.take() == [["smessage", A, "a"]]
+        assert await unmoved.take() == [["smessage", C, "c"]]
+        again = servers.connect(1)  # a proxy may be the client's only way into the cluster
+        await again.ask("CLIENT SETNAME ioredis-cluster(ssubscriber)", f"SSUBSCRIBE {A}")
+        await trio.sleep(10)
+        assert not again.socket.is_closed
