@@ -423,7 +423,8 @@ class RoutedCommands:
         elif all(map(replicas.serves, covered := self._find_covered(command, context, arguments))):
             partitions, database = list(replicas.served.values()), session.database
         elif context.server.is_in_transaction:
-            if self._routing.redirects(session) and not self._routing.find_master(session):
+            client = context.script_client or session
+            if self._routing.redirects(session) and not self._routing.find_master(client):
                 raise CommandError(NOT_READY)
             slot = slot_of_pattern(command.spec, arguments)
             if slot is None or (tagged := self._served[slot]) is None:
@@ -452,7 +453,9 @@ class RoutedCommands:
     ) -> list[MapPartition]:
         if command.spec.name == "scan" and not context.server.is_in_transaction:
             return self._routing.find_scanned(context.session, scan_cursor(arguments[1]))
-        return self._routing.find_covered(context.session, command.is_write)
+        client = context.script_client or context.session
+        master = None if command.is_write else self._routing.find_master(client)
+        return self._routing.find_covered(context.session, master)
 
     # --- scripts ---
 

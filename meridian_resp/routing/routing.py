@@ -150,19 +150,18 @@ class Routing:
             raise CommandError(CLUSTER_DOWN)
         return cluster_map.partitions[number]
 
-    def find_covered(self, session: Session, is_write: bool) -> list[MapPartition]:
+    def find_covered(self, session: Session, master: NodeId | None) -> list[MapPartition]:
         """Returns the partitions that a command such as KEYS covers.
 
         With `cluster-redirects`, clients send it to all nodes. Each node covers the partitions
         that it leads. It also covers its leaderless partitions, because no other node would.
 
-        Clients may scan a replica instead of its master. So after READONLY, a replica reads the
-        partitions that its master leads.
+        Clients may scan a replica instead of its master. So a read also covers the partitions
+        that `master` leads, which is the result of `find_master`.
         """
         cluster_map, own = self._replicas.map, self._connections.own
         if cluster_map is None:
             return []
-        master = None if is_write else self.find_master(session)
         covered = []
         for partition in cluster_map.partitions.values():
             route = self.by_slot[partition.slots.ranges[0][0]]
@@ -179,7 +178,7 @@ class Routing:
 
         A cluster client may have passed these slots on their new leader, or may not know it.
         """
-        covered = self.find_covered(session, is_write=False)
+        covered = self.find_covered(session, self.find_master(session))
         if not cursor:
             session.scanned = covered
         if session.scanned == covered or self._replicas.map is None:

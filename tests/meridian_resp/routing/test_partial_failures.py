@@ -10,6 +10,7 @@ from trio.abc import Clock
 from tests.harness.failing_files import FailWhile
 from tests.harness.fake_cluster import node_id
 from tests.harness.joined_servers import KEYS, JoinedServers, joined, replicated_map
+from tests.harness.simulated_server import request
 from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
 
@@ -65,6 +66,9 @@ async def test_with_redirects_a_replica_reads_the_keys_of_its_master(
         assert await servers.ask(3, "READONLY", "SCAN 0") == ["0", [B]], "it has all copies"
         (refusal,) = await servers.ask(3, "READONLY", "MULTI", "KEYS *", "EXEC")
         assert refusal.endswith("Send KEYS on its own")
+        script = request(b"EVAL_RO", b"return redis.call('KEYS', '*')", b"0")
+        assert "Send KEYS on its own" in await servers.ask(3, "READONLY", script)
+        assert await servers.ask(3, script) == []
 
 
 async def test_with_redirects_the_followers_of_a_sole_leader_read_its_keys(
