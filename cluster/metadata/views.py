@@ -1,6 +1,6 @@
 """The cluster map indexed by slot. A view takes about 1 ms to build."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from attrs import frozen
 
@@ -59,6 +59,18 @@ class SlotView:
     def ranges_of(self, node: NodeId) -> SlotSet:
         """Returns the slots that a node leads."""
         return self._slots_of.get(node, SlotSet())
+
+
+def shown_master(node: NodeId, named: NodeId | None, leaders: Collection[NodeId]) -> NodeId | None:
+    """Returns the node whose replica `node` is for clients, which expect one role per node.
+
+    A node that leads nothing is a replica of the one that it has `named` in CLUSTER REPLICATE. But
+    if one node leads everything, all others are its replicas, because clients must know a node to
+    ask after its failure.
+    """
+    if node in leaders:
+        return None
+    return next(iter(leaders)) if len(leaders) == 1 else named
 
 
 def _leader(current: ClusterMap, partition: MapPartition, actual: Mapping[int, NodeId]) -> NodeId:

@@ -6,6 +6,7 @@ The cluster map says which partition has a slot, and the replication core which 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cluster.identity import NodeId
+from cluster.metadata.views import shown_master
 from cluster.slots import SLOT_COUNT, SlotSet, slot_of
 from meridian_resp.config.workers import host_for_client
 from meridian_resp.errors import CommandError
@@ -89,12 +90,14 @@ class Routing:
             self._slots, self._numbers = slots, [None] * SLOT_COUNT
             self.by_slot[:] = [None] * SLOT_COUNT
             self.lost_routes += 1
+            for number in self.leaders.keys() - slots.keys():  # a failover can undo a split
+                del self.leaders[number], self._terms[number]
             for number, own in slots.items():
                 for first, last in own.ranges:
                     self._numbers[first : last + 1] = [number] * (last - first + 1)
         if cluster_map is None:
             self.leaders, self.leaderless, self.wanted = {}, {}, set()
-            self._terms, self.leader_epoch = {}, 0
+            self.leader_epoch = 0
             return
         self.is_down = self._settings.cluster_require_full_coverage and None in self._numbers
         self.wanted.intersection_update(cluster_map.members)
@@ -191,12 +194,10 @@ class Routing:
         cluster_map = self._replicas.map
         if cluster_map is None or not session.is_readonly:
             return None
-        # `leaders` may still have a partition whose split a failover has undone.
-        leaders = {node for n, node in self.leaders.items() if n in cluster_map.partitions}
-        own = self._connections.own.node
-        if own in leaders or own not in cluster_map.members:
+        own = cluster_map.members.get(self._connections.own.node)
+        if own is None:
             return None
-        return leaders.pop() if len(leaders) == 1 else cluster_map.members[own].replicates
+        return shown_master(own.node, own.replicates, {*self.leaders.values()})
 
     def find_copy(self, slot: int) -> Route | None:
         """Returns the route to any replica, for a read at ONE. Raises CommandError."""

@@ -6,6 +6,7 @@ in a fixed order: nodes by id, ranges by slot.
 
 from typing import TYPE_CHECKING
 
+from cluster.metadata.views import shown_master
 from cluster.redis_ids import to_redis_id
 from meridian_resp.protocol.replies import Array, Map, Reply, array, bulk, integer, text
 
@@ -58,23 +59,19 @@ def _flags(node: PicturedNode) -> list[str]:
 def slots_reply(picture: ClusterPicture) -> Reply:
     """Returns ranges in the order of slots, each with its leader and some of its followers.
 
-    Clients expect one role per node, and one master per replica. So a follower is listed only if
-    it is live, leads nothing and has named the leader in CLUSTER REPLICATE. After MOVED to a
+    A follower is listed only if it is live, and only with its `shown_master`. After MOVED to a
     listed follower, redis-py takes the former leader for a replica of all slots, and no longer
-    sends it SCAN and FLUSHALL. But if one node leads everything, all its live followers are
-    listed, because clients must know a node to ask after its failure.
-    `Routing.find_master` must follow the same rule.
+    sends it SCAN and FLUSHALL.
 
     The ranges of one leader have equally many followers, or none. redis-py has one round-robin
     index per master, and raises IndexError if the index exceeds a shorter list.
     """
     holders = {node.node: _holder(node) for node in picture.nodes}
     leaders = {entry.leader for entry in picture.ranges}
-    sole = next(iter(leaders)) if len(leaders) == 1 else None
     masters = {
-        node.node: sole or node.master
+        node.node: shown_master(node.node, node.master, leaders)
         for node in picture.nodes
-        if not (node.is_failed or node.node in leaders)
+        if not node.is_failed
     }
     followers = [
         [holders[node] for node in entry.replicas if masters.get(node) == entry.leader]

@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from msgspec.structs import replace
 from trio.abc import Clock
 
 from tests.harness.fake_cluster import node_id
@@ -84,3 +85,15 @@ async def test_only_ioredis_must_subscribe_again_if_its_shard_channel_has_moved(
         await again.ask("CLIENT SETNAME ioredis-cluster(ssubscriber)", f"SSUBSCRIBE {A}")
         await trio.sleep(10)
         assert not again.socket.is_closed
+
+
+async def test_the_leader_of_an_undone_split_is_forgotten(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    maps = Maps.starting_with(servers.map)
+    whole = maps.newest
+    maps.split(1)
+    await follow(servers, maps)
+    assert len(servers[4].serving.routing.leaders) == 4
+    servers[4].cluster.set_map(replace(whole, epoch=maps.newest.epoch + 1))
+    assert servers[4].serving.routing.leaders.keys() == whole.partitions.keys()
