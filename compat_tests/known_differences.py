@@ -881,8 +881,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "cluster-pubsub",
         "SSUBSCRIBE, SPUBLISH on a node of a cluster",
         "answer MOVED if another node has the slot of the channel, and CROSSSLOT for channels of "
-        "several slots",
-        "work on any node and for any slots, and reach the subscribers of all nodes",
+        "several slots. A subscription ends when its slot moves",
+        "work on any node and for any slots, and reach the subscribers of all nodes. A "
+        "subscription continues, except for [ioredis](cluster.md#clients)",
         "Any client can use any node.",
     ),
     KnownDifference(
@@ -945,8 +946,9 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "ids of 40 random digits; an empty address until another node reports it; MYSHARDID since "
         "7.2",
         "ids of 32 digits and eight zeros; the announced address; `fail?` and `fail` by its own "
-        "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map; masters also "
-        "have copies of each other's slots, which are not listed (see [clusters](cluster.md))",
+        "failure detector; MYSHARDID; CLUSTER INFO ends with the epoch of the map, and its other "
+        "epochs change with each election; masters also have copies of each other's slots, which "
+        "are not listed (see [clusters](cluster.md))",
         "Ids are UUIDs. Failures are detected by gossip and heartbeats, not by votes.",
     ),
     KnownDifference(
