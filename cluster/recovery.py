@@ -128,15 +128,15 @@ class Recovery:
 
         A member that was down when this node joined would otherwise recover without it.
 
-        Gossip retries only the dead members in its table. It lacks those that were unreachable
-        since this node's start, or for `dead_retention_s`. If they have declared this side lost,
-        they do not contact it either, so it would go on serving.
+        Gossip retries only the dead members in its table. It omits those that have stopped
+        gracefully, or were unreachable since this node's start or for `dead_retention_s`. If they
+        have declared this side lost, they do not contact it either, so it would go on serving.
         """
         state = self._state
         if state.map is not None:
-            skipped = state.live_members() if state.is_deserted() else state.swim.members()
-            nodes = {member.node for member in skipped}
-            absent = [it for node, it in state.map.members.items() if node not in nodes]
+            known = state.live_members() if state.is_deserted() else state.swim.members()
+            skipped = {member.node for member in known if member.status is not MemberStatus.LEFT}
+            absent = [it for node, it in state.map.members.items() if node not in skipped]
             for member in state.rng.sample(absent, min(len(absent), _SEARCHED_MAX)):
                 state.swim.contact(state.endpoint_of(member.node) or member.endpoint, now)
 

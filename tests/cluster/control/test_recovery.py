@@ -487,6 +487,23 @@ def test_the_lost_side_leaves_after_a_long_network_partition(is_restarted: bool)
     assert alone.map is not None
 
 
+def test_the_lost_side_leaves_if_it_last_saw_the_remaining_node_stop() -> None:
+    world = with_keys(4)
+    *majority, alone = world.machines
+    world.must(alone, r.Leave())
+    world.world.crash(alone, "kept")
+    world.run(5.0)
+    world.network.divide({alone.port.number})
+    world.world.start(alone)
+    world.run(150.0)
+    accept(world, alone, tuple(machine.state.own_id for machine in majority))
+    world.run(150.0)
+    assert all(machine.map is not None for machine in majority)
+    world.network.heal()
+    world.run_until(lambda: all(machine.map is None for machine in majority), 60.0)
+    assert alone.map is not None
+
+
 def test_the_lost_side_leaves_although_it_has_removed_one_of_its_own_members() -> None:
     world = recover_alone(5)
     *majority, alone = world.machines
