@@ -23,7 +23,6 @@ from meridian_resp.config.loading import (
     apply,
     broken_relations,
     is_toml_file,
-    needed_reserve_mb,
     set_defaults,
     unknown_key,
 )
@@ -113,12 +112,13 @@ def rewritten(text: str, path: Path, current: Parameters) -> str:
         StartError: the text, or an included file, cannot be parsed.
     """
     is_toml = is_toml_file(str(path))
-    differing = _differing(text, path, current)  # first, because it validates the text
-    statements = split_toml(text) if is_toml else split_redis_conf(text)
-    for parameter in differing:
-        lines = _lines(parameter, current, is_toml=is_toml)
-        statements = _replace_statements(statements, parameter, lines)
-    text = "".join(statement.text for statement in statements)
+    for _ in range(2):  # the first pass may change the default of disk-reserve-mb
+        differing = _differing(text, path, current)  # first, because it validates the text
+        statements = split_toml(text) if is_toml else split_redis_conf(text)
+        for parameter in differing:
+            lines = _lines(parameter, current, is_toml=is_toml)
+            statements = _replace_statements(statements, parameter, lines)
+        text = "".join(statement.text for statement in statements)
     if not is_toml:
         # An included file may follow the line that was replaced. The last line wins.
         for parameter in _differing(text, path, current):
@@ -156,8 +156,6 @@ def _differing(text: str, path: Path, current: Parameters) -> list[Parameter]:
         restarted.user = current.user  # ACL SAVE writes them
     elif restarted.acl_pubsub_default != current.acl_pubsub_default and current.user:
         restarted.user = NO_USERS  # their lines would get another meaning
-    if needed_reserve_mb(restarted) < needed_reserve_mb(current) > current.disk_reserve_mb:
-        restarted.disk_reserve_mb = -1  # the new sizes would raise its default
     if any(DUPLICATE in problem for problem in problems):
         raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
     return [

@@ -316,6 +316,18 @@ def test_a_rewritten_file_keeps_the_reserve(tmp_path: Path, name: str, given: li
     assert load([str(file)]).disk_reserve_mb == (192 if given else 768)
 
 
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("redis.conf", "table-size-mb 256"), ("meridian.toml", "table_size_mb = 256")],
+)
+def test_a_rewritten_file_keeps_the_reserve_of_its_former_tables(
+    tmp_path: Path, name: str, text: str
+) -> None:
+    (file := tmp_path / name).write_text(text + "\n")
+    rewrite(load([str(file), "--table-size-mb", "64", "--disk-reserve-mb", "768"]))
+    assert load([str(file)]).disk_reserve_mb == 768
+
+
 def test_a_public_gossip_port_needs_a_secret() -> None:
     """Certificates are not enough, because datagrams are authenticated with the secret."""
     (problem,) = broken_relations(member(bind=("10.0.0.1",)))
