@@ -18,7 +18,8 @@ The store itself accepts writes in all these states.
 
 A single deletion can make the compactions rewrite all tables, so a trickle of deletions would wear
 out a disk that stays short. The rewrites therefore pause when they have written much and freed
-little (`Compactor.wasted_bytes`). They go on slowly, or at once after a sign of a large deletion.
+little (`Compactor.wasted_bytes`). They go on slowly, or at once after a sign of a large deletion,
+or when new records take a part of the reserve.
 
 A disk with enough room also gets an early flush after a large deletion. Otherwise a server with
 few writes would keep the deleted data until its memtable is full.
@@ -221,8 +222,9 @@ class DiskSpace:
 
     def _forgive_waste(self, reserve: int) -> None:
         left = self._compactor.wasted_bytes - int(reserve * _RECLAIM_INTERVAL_S / _WASTE_S)
-        written = self._store.unflushed_bytes() + self._tables.version.level_bytes(0)
-        is_needed = written > reserve * _WRITTEN_MAX or self._is_much_deleted()
+        allowed = int(reserve * _WRITTEN_MAX) - self._tables.version.level_bytes(0)
+        unflushed = self._store.refine_unflushed_bytes(allowed)  # replaced records take no room
+        is_needed = unflushed > allowed or self._is_much_deleted()
         self._compactor.wasted_bytes = 0 if is_needed else max(0, left)
 
     def _is_much_deleted(self) -> bool:

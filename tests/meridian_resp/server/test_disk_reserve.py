@@ -460,6 +460,24 @@ async def test_tombstones_do_not_take_the_reserve_while_rewrites_pause(
         assert await client.ask("SET a 1") == OK
 
 
+async def test_overwrites_of_one_key_do_not_end_the_pause(autojump_clock: Clock) -> None:
+    async with small_server(files := CrashableFileSystem()) as server:
+        client = LiveClient(server.io.connect())
+        for key in range(150):
+            await client.ask(f"SET {key} {VALUE}", f"SET small{key} 1")
+        await client.ask("SAVE")
+        await trio.sleep(5)
+        files.capacity = sum(map(files.size, files.names())) + MEGABYTE * 15 // 16
+        await client.ask("DEL small0")
+        await trio.sleep(5)
+        server.engine._compactor.wasted_bytes = 100 * MEGABYTE
+        before = server.engine.statistics().compactions
+        for seconds in range(1000, 1025):
+            assert await client.ask(f"EXPIRE 0 {seconds}") == b":1\r\n"
+            await trio.sleep(1)
+        assert server.engine.statistics().compactions == before
+
+
 async def test_segments_that_wait_for_the_archive_do_not_count_as_free(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
