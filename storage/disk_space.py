@@ -57,6 +57,8 @@ logger = logging.getLogger(__name__)
 
 #: Data below this fraction of `disk_reserve_mb` gets no reserve. Deleting it would gain little.
 _SMALL_DATA: Final = 1 / 12
+#: The upper limit of that size, because the option grows with the size of tables.
+_SMALL_DATA_BYTES_MAX: Final = 16 * MEGABYTE
 #: A shortage ends when the room exceeds the reserve by this fraction, so that it does not flicker.
 _HYSTERESIS: Final = 1 / 8
 #: Fraction of the reserve that old log segments may take on a disk that is nearly full.
@@ -259,7 +261,8 @@ class DiskSpace:
 
     def _reserve_bytes(self, data_bytes: int) -> int:
         most = self._store.options.disk_reserve_mb * MEGABYTE
-        return 0 if data_bytes < most * _SMALL_DATA else min(most, data_bytes * 3 // 2)
+        is_small = data_bytes < min(most * _SMALL_DATA, _SMALL_DATA_BYTES_MAX)
+        return 0 if is_small else min(most, data_bytes * 3 // 2)
 
     def _set_shortage(self, room: int, reserve: int) -> None:
         before, compactor, is_low = self.shortage, self._compactor, room < reserve // 2

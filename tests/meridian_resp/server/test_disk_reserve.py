@@ -478,6 +478,21 @@ async def test_overwrites_of_one_key_do_not_end_the_pause(autojump_clock: Clock)
         assert server.engine.statistics().compactions == before
 
 
+async def test_a_large_option_does_not_leave_more_data_without_a_reserve(
+    autojump_clock: Clock,
+) -> None:
+    """This is the default with `table-size-mb 256`."""
+    async with serving(files=(files := CrashableFileSystem()), disk_reserve_mb=768) as server:
+        client = LiveClient(server.io.connect())
+        for key in range(17):
+            assert await client.ask(request("SET", key, bytes(MEGABYTE))) == OK
+        await client.ask("SAVE")
+        await trio.sleep(5)
+        files.capacity = sum(map(files.size, files.names())) + 20 * MEGABYTE
+        await trio.sleep(5)
+        assert (await client.ask("SET a 1")).startswith(NO_GROWTH)
+
+
 async def test_segments_that_wait_for_the_archive_do_not_count_as_free(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
