@@ -11,6 +11,7 @@ slow node misses messages once its queue is full.
 
 import logging
 import math
+import re
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -50,6 +51,9 @@ _UNKNOWN_S: Final = 10.0
 _LOST: Final = "Published messages of the node at %s are lost: %s"
 #: How ioredis names the connections for its shard channels.
 _IOREDIS_NAME: Final = b"ioredis-cluster(ssubscriber)"
+#: Earlier versions subscribe at the same node again, and can crash if they are disconnected.
+_IOREDIS_VERSION_MIN: Final = (5, 9)
+_VERSION: Final = re.compile(rb"(\d{1,4})\.(\d{1,4})\.")
 #: Time after the last change of leader in which all nodes are expected to learn of it.
 _SETTLE_S: Final = 1.0
 
@@ -280,12 +284,18 @@ class MovedSubscribers:
             session
             for channel, sessions in self._pubsub.shard_channels.subscribers.items()
             for session in sessions
-            if session.name.startswith(_IOREDIS_NAME) and self._is_led_elsewhere(channel)
+            if _follows_leader(session) and self._is_led_elsewhere(channel)
         }
 
     def _is_led_elsewhere(self, channel: bytes) -> bool:
         route = self._routing.by_slot[slot_of(channel)]
         return route is not None and route.peer.node != self._port.own_id
+
+
+def _follows_leader(session: Session) -> bool:
+    """Returns whether this is an ioredis that subscribes only at the leader after a disconnect."""
+    version = session.name.startswith(_IOREDIS_NAME) and _VERSION.match(session.library_version)
+    return bool(version and (int(version[1]), int(version[2])) >= _IOREDIS_VERSION_MIN)
 
 
 def _size_of(messages: list[tuple[bool, bytes, bytes]]) -> int:

@@ -11,6 +11,8 @@ from tests.meridian_resp.routing.test_disk_space import follow
 from tests.sim.replication.maps import Maps
 
 A, B, C = KEYS.values()
+IOREDIS = "CLIENT SETNAME ioredis-cluster(ssubscriber)"
+VERSION = "CLIENT SETINFO LIB-VER"
 
 
 async def hand_over(servers: JoinedServers, partition: int, leader: int) -> None:
@@ -72,8 +74,8 @@ async def test_only_ioredis_must_subscribe_again_if_its_shard_channel_has_moved(
     async with joined(cluster_redirects=redirects) as servers:
         plain, moved, unmoved = servers.connect(1), servers.connect(1), servers.connect(3)
         await plain.ask(f"SSUBSCRIBE {A}")
-        await moved.ask("CLIENT SETNAME ioredis-cluster(ssubscriber):app", f"SSUBSCRIBE {A}")
-        await unmoved.ask("CLIENT SETNAME ioredis-cluster(ssubscriber)", f"SSUBSCRIBE {C}")
+        await moved.ask(f"{IOREDIS}:app", f"{VERSION} 5.9.0", f"SSUBSCRIBE {A}")
+        await unmoved.ask(IOREDIS, f"{VERSION} 6.2.0", f"SSUBSCRIBE {C}")
         await trio.sleep(3)
         assert not moved.socket.is_closed
         await hand_over(servers, 1, 2)
@@ -82,9 +84,21 @@ async def test_only_ioredis_must_subscribe_again_if_its_shard_channel_has_moved(
         assert await plain.take() == [["smessage", A, "a"]]
         assert await unmoved.take() == [["smessage", C, "c"]]
         again = servers.connect(1)  # a proxy may be the client's only way into the cluster
-        await again.ask("CLIENT SETNAME ioredis-cluster(ssubscriber)", f"SSUBSCRIBE {A}")
+        await again.ask(IOREDIS, f"{VERSION} 6.2.0", f"SSUBSCRIBE {A}")
         await trio.sleep(10)
         assert not again.socket.is_closed
+
+
+async def test_ioredis_before_5_9_stays_connected(autojump_clock: Clock) -> None:
+    """It would subscribe at the same node again, and can crash if it is disconnected."""
+    async with joined(cluster_redirects=True) as servers:
+        versions = ("", "5.8.2", "error-fetching-version", "9" * 5000 + ".0", "5.11.1", "6.0.0")
+        clients = [servers.connect(1) for _ in versions]
+        for client, version in zip(clients, versions, strict=True):
+            await client.ask(IOREDIS, *[f"{VERSION} {version}"] * bool(version), f"SSUBSCRIBE {A}")
+        await hand_over(servers, 1, 2)
+        await trio.sleep(2)
+        assert [client.socket.is_closed for client in clients] == [False] * 4 + [True] * 2
 
 
 async def test_the_leader_of_an_undone_split_is_forgotten(
