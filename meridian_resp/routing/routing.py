@@ -180,12 +180,17 @@ class Routing:
         """Returns the partitions that SCAN covers, including those with which the scan began.
 
         A cluster client may have passed these slots on their new leader, or may not know it.
+
+        Raises:
+            CommandError: this node has left the cluster since the scan began.
         """
         covered = self.find_covered(session, self.find_master(session))
         if not cursor:
             session.scanned = covered
-        if session.scanned == covered or self._replicas.map is None:
+        if not session.scanned or session.scanned == covered:
             return covered
+        if self._replicas.map is None:
+            raise CommandError(NOT_SERVED)
         slots = SlotSet.union([one.slots for one in (*covered, *session.scanned)])
         return [one for one in self._replicas.map.partitions.values() if one.slots & slots]
 

@@ -40,6 +40,16 @@ async def test_a_scan_keeps_the_partitions_with_which_it_began(autojump_clock: C
         assert await client.ask("SCAN 0") == ["0", []]
 
 
+async def test_a_scan_fails_if_its_node_has_left_the_cluster(autojump_clock: Clock) -> None:
+    """Cursor 0 would hide the keys that the node has handed over."""
+    async with joined(cluster_redirects=True) as servers:
+        client = servers.connect(1)
+        await client.ask("SCAN 0")  # without keys, like a node that has handed them over
+        servers[1].cluster.set_map(None)
+        assert await client.ask("SCAN 1") == "CLUSTERDOWN Hash slot not served"
+        assert await client.ask("SCAN 0") == ["0", []]
+
+
 async def epochs(servers: JoinedServers, number: int) -> tuple[int, int]:
     lines = (await servers.ask(number, "CLUSTER INFO")).split()
     fields = dict(line.split(":") for line in lines)
