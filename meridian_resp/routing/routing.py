@@ -61,7 +61,8 @@ class Routing:
         is_down: all requests are refused, because of `cluster-require-full-coverage`.
         lost_routes: rises whenever a route ends or the slots of the partitions change.
         leader_epoch: changes when a partition loses its leader, and when it has one again. It is
-            derived from the terms, so a restart does not set it back.
+            derived from the terms. It can fall: after a restart, until the leaders are known, and
+            when a leader is reached again in the same term.
     """
 
     def __init__(self, replicas: Replicas, connections: Connections, settings: Settings) -> None:
