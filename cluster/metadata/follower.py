@@ -190,7 +190,11 @@ class MapFollower:
             return None
         if newer is None or not reply.cluster == newer.cluster == cluster:
             return None
-        is_wanted = self._node in newer.members if base is None else newer.epoch > base.epoch
+        if base is None:
+            return newer.published() if self._node in newer.members else None
+        # An older copy from before this node joined can reach a higher epoch by itself.
+        is_known = self._node in newer.members or self._node in newer.removed
+        is_wanted = is_known and newer.epoch > base.epoch
         return newer.published() if is_wanted else None
 
     def _is_diverged(self, base: ClusterMap, newer: ClusterMap) -> bool:

@@ -6,7 +6,7 @@ from cluster.identity import NodeId
 from cluster.metadata import libraries, start_history
 from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
-from cluster.requests import AcceptOldCopies, ForceSync, Form, Meet
+from cluster.requests import AcceptOldCopies, ForceSync, Form, Leave, Meet
 from tests.cluster.control.calm_world import CalmWorld, formed, map_of
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.sim.cluster_checkers import LogsMatch, MapsNeverGoBack, OneLeaderPerTerm, OneMapPerEpoch
@@ -479,6 +479,38 @@ def test_an_accepted_copy_of_a_former_sole_voter_joins_the_log_again(
     assert len({(status.term, status.applied) for status in statuses}) == 1
     (dropped,) = [line for line in lines if "drops its metadata log" in line]
     assert f"--accept-old-copy {node}" in dropped
+
+
+@pytest.mark.parametrize("is_graceful", [True, False])
+def test_members_ignore_the_newer_map_of_a_copy_from_before_they_joined(
+    is_graceful: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = CalmWorld(3)
+    victim, *intact = world.machines
+    world.must(victim, Form())
+    copy = victim.disk.crash_clone(victim.rng, "kept")
+    restart(world, victim)
+    world.run(5.0)
+    world.meet()
+    world.run(30.0)
+    if is_graceful:
+        world.must(victim, Leave())
+    world.world.crash(victim, "kept")
+    world.network.divide({victim.port.number})
+    world.run(35.0)
+    victim.disk, before = copy, map_of(intact[0])
+    for checker, name in ((OneLeaderPerTerm, "leads"), (LogsMatch, "saved")):
+        monkeypatch.setattr(checker, name, lambda *_: None)
+    monkeypatch.setattr(OneMapPerEpoch, "map_changed", lambda *_: None)
+    reset_checkers(world)
+    world.world.is_honest = False
+    world.world.start(victim)
+    for number in range(before.epoch + 5):
+        world.must(victim, SetSetting("alone", str(number)))
+    world.network.heal()
+    world.run(40.0)
+    assert [machine.map for machine in intact] == [before, before]
+    world.must(intact[0], SetSetting("later", "1"))
 
 
 def test_an_accepted_copy_from_a_discarded_history_stops() -> None:
