@@ -131,14 +131,21 @@ class Recovery:
         Gossip retries only the dead members in its table. It omits those that have stopped
         gracefully, or were unreachable since this node's start or for `dead_retention_s`. If they
         have declared this side lost, they do not contact it either, so it would go on serving.
+        They get no table, because their address may belong to an unrelated node by now.
         """
         state = self._state
-        if state.map is not None:
-            known = state.live_members() if state.is_deserted() else state.swim.members()
-            skipped = {member.node for member in known if member.status is not MemberStatus.LEFT}
-            absent = [it for node, it in state.map.members.items() if node not in skipped]
-            for member in state.rng.sample(absent, min(len(absent), _SEARCHED_MAX)):
-                state.swim.contact(state.endpoint_of(member.node) or member.endpoint, now)
+        if state.map is None:
+            return
+        is_deserted = state.is_deserted()
+        known = state.live_members() if is_deserted else state.swim.members()
+        skipped = {member.node for member in known if member.status is not MemberStatus.LEFT}
+        absent = [it for node, it in state.map.members.items() if node not in skipped]
+        for member in state.rng.sample(absent, min(len(absent), _SEARCHED_MAX)):
+            endpoint = state.endpoint_of(member.node) or member.endpoint
+            if is_deserted:
+                state.swim.contact(endpoint, now)
+            else:
+                state.swim.announce(endpoint)
 
     def reset(self, request_id: int) -> None:
         """Declares this node lost if it has no keys. It leaves even if no leader answers."""

@@ -192,6 +192,10 @@ class Swim:
         """Tries once to exchange tables with the node at this endpoint."""
         self._exchange.with_node(endpoint, self._advance(now))
 
+    def announce(self, endpoint: Endpoint) -> None:
+        """Sends this node's cluster id and epoch. Unlike `contact`, it makes no node join."""
+        self._local.send_stream(endpoint, Heartbeat())
+
     def deadline(self) -> float | None:
         """Returns when to call `on_deadline`."""
         return self._local.timers.deadline()

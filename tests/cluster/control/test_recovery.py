@@ -504,6 +504,23 @@ def test_the_lost_side_leaves_if_it_last_saw_the_remaining_node_stop() -> None:
     assert alone.map is not None
 
 
+def test_an_empty_node_at_the_address_of_a_stopped_member_is_left_alone() -> None:
+    """It may be meant for another cluster."""
+    world = with_keys(3)
+    world.world.is_honest = False
+    first, _, stopped = world.machines
+    members = set(map_of(first).members)
+    world.must(stopped, r.Leave())
+    world.world.crash(stopped, "kept")
+    world.run(60.0)
+    stopped.disk = CrashableFileSystem()
+    stopped.data.keys.clear()
+    world.world.start(stopped)
+    world.run(40.0)
+    assert stopped.map is None and set(map_of(first).members) == members
+    world.must(stopped, r.Form())
+
+
 def test_the_lost_side_leaves_although_it_has_removed_one_of_its_own_members() -> None:
     world = recover_alone(5)
     *majority, alone = world.machines
