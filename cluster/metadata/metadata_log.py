@@ -505,10 +505,11 @@ class MetadataLog:
     # --- other nodes ---
 
     def _on_map_reply(self, node: NodeId, reply: MapReply, now: float) -> str:
+        before = self._follower.newest
         if not self._follower.on_reply(node, reply, now):
             return "" if self.map is None or self._is_member(node) else "stranger"
-        newest = self._follower.newest  # the first map is not durable yet
-        if newest is not None and reply.cluster == newest.cluster and reply.voters:
+        # An ignored map may come from an older copy, which has other voters.
+        if self._follower.newest is not before and reply.voters:
             self._leader_hint = reply.voters[0]
             self._voter_hints = tuple(reply.voters[:_VOTER_HINTS_MAX])
         return ""

@@ -485,7 +485,7 @@ def test_an_accepted_copy_of_a_former_sole_voter_joins_the_log_again(
 def test_members_ignore_the_newer_map_of_a_copy_from_before_they_joined(
     is_graceful: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world = CalmWorld(3)
+    world = CalmWorld(7)
     victim, *intact = world.machines
     world.must(victim, Form())
     copy = victim.disk.crash_clone(victim.rng, "kept")
@@ -498,6 +498,8 @@ def test_members_ignore_the_newer_map_of_a_copy_from_before_they_joined(
     world.world.crash(victim, "kept")
     world.network.divide({victim.port.number})
     world.run(35.0)
+    world.must(intact[0], SetSetting("earlier", "1"))  # map followers learn the new leader
+    world.run_until(world.is_agreed)
     victim.disk, before = copy, map_of(intact[0])
     for checker, name in ((OneLeaderPerTerm, "leads"), (LogsMatch, "saved")):
         monkeypatch.setattr(checker, name, lambda *_: None)
@@ -509,7 +511,10 @@ def test_members_ignore_the_newer_map_of_a_copy_from_before_they_joined(
         world.must(victim, SetSetting("alone", str(number)))
     world.network.heal()
     world.run(40.0)
-    assert [machine.map for machine in intact] == [before, before]
+    assert all(machine.map == before for machine in intact)
+    statuses = [machine.state.log.status for machine in intact]
+    assert "map follower" in {status.role for status in statuses}
+    assert all(len(status.voters) > 1 and status.leader != victim.node for status in statuses)
     world.must(intact[0], SetSetting("later", "1"))
 
 
