@@ -111,20 +111,8 @@ def rewritten(text: str, path: Path, current: Parameters) -> str:
         RewriteError: this kind of file cannot express a value.
         StartError: the text, or an included file, cannot be parsed.
     """
-    is_toml = is_toml_file(str(path))
     for _ in range(2):  # the first pass may change the default of disk-reserve-mb
-        differing = _differing(text, path, current)  # first, because it validates the text
-        statements = split_toml(text) if is_toml else split_redis_conf(text)
-        for parameter in differing:
-            lines = _lines(parameter, current, is_toml=is_toml)
-            statements = _replace_statements(statements, parameter, lines)
-        text = "".join(statement.text for statement in statements)
-    if not is_toml:
-        # An included file may follow the line that was replaced. The last line wins.
-        for parameter in _differing(text, path, current):
-            value = getattr(current, parameter.attribute)
-            for arguments in parameter.type.overriding_lines(value):
-                text = text.removesuffix("\n") + "\n" + redis_conf_line(parameter.name, arguments)
+        text = _with_current_values(text, path, current)
     remaining = _differing(text, path, current)
     if remaining:
         names = ", ".join(parameter.name for parameter in remaining)
@@ -134,6 +122,23 @@ def rewritten(text: str, path: Path, current: Parameters) -> str:
         problems.append(USERS_TWICE)
     if problems:  # the file was edited since the start
         raise RewriteError(f"Rewriting config file: the server would not start: {problems[0]}")
+    return text
+
+
+def _with_current_values(text: str, path: Path, current: Parameters) -> str:
+    is_toml = is_toml_file(str(path))
+    differing = _differing(text, path, current)  # first, because it validates the text
+    statements = split_toml(text) if is_toml else split_redis_conf(text)
+    for parameter in differing:
+        lines = _lines(parameter, current, is_toml=is_toml)
+        statements = _replace_statements(statements, parameter, lines)
+    text = "".join(statement.text for statement in statements)
+    if not is_toml:
+        # An included file may follow the line that was replaced. The last line wins.
+        for parameter in _differing(text, path, current):
+            value = getattr(current, parameter.attribute)
+            for arguments in parameter.type.overriding_lines(value):
+                text = text.removesuffix("\n") + "\n" + redis_conf_line(parameter.name, arguments)
     return text
 
 

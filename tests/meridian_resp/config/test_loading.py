@@ -328,6 +328,14 @@ def test_a_rewritten_file_keeps_the_reserve_of_its_former_tables(
     assert load([str(file)]).disk_reserve_mb == 768
 
 
+def test_a_rewritten_file_keeps_the_reserve_of_included_tables(tmp_path: Path) -> None:
+    (included := tmp_path / "tables.conf").write_text("table-size-mb 256\n")
+    (file := tmp_path / "redis.conf").write_text(f"table-size-mb 32\ninclude {included}\n")
+    rewrite(load([str(file), "--table-size-mb", "64", "--disk-reserve-mb", "768"]))
+    settings = load([str(file)])
+    assert (settings.table_size_mb, settings.disk_reserve_mb) == (64, 768)
+
+
 def test_a_public_gossip_port_needs_a_secret() -> None:
     """Certificates are not enough, because datagrams are authenticated with the secret."""
     (problem,) = broken_relations(member(bind=("10.0.0.1",)))
