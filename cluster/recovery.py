@@ -131,7 +131,8 @@ class Recovery:
         Gossip retries only the dead members in its table. It omits those that have stopped
         gracefully, or were unreachable since this node's start or for `dead_retention_s`. If they
         have declared this side lost, they do not contact it either, so it would go on serving.
-        They get no table, because their address may belong to an unrelated node by now.
+        Unless `is_deserted()` holds, they get only a heartbeat, because their address may belong
+        to an unrelated node by now.
         """
         state = self._state
         if state.map is None:

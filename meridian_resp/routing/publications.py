@@ -76,7 +76,7 @@ class _Batch:
 
 @attrs.frozen
 class _Confirmation:
-    """Waits for one `Publication.needs`, or with None for the tick's writes; a `Held`."""
+    """A `Held` that waits for one `Publication.needs`, or else for the writes of the tick."""
 
     batch: _Batch
     needs_id: int | None
