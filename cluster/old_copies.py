@@ -13,11 +13,14 @@ An old copy also has an old map. So a restarted node asks the other members befo
   Without this check, a copy of a cluster's only voter could replace the running voter.
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
+* The wait does not end while a member has a newer map, or while all voters that have a leader have
+  an older one. They may run on copies that were made before this node joined.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
 """
 
+import logging
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -39,6 +42,12 @@ _OLD_COPY = (
     "recover --accept-loss {node}` removes the node, which may then join again with an empty "
     "data directory. If other nodes were restored too, name all restored nodes in one command"
 )
+_OTHER_MAP = (
+    "This node serves no keys, because its map (epoch {own}) still differs from that of {member} "
+    "(epoch {other}). If data directories were restored from copies that were made before this "
+    'node joined, the cluster has two histories. See "Diverged histories" in docs/cluster.md'
+)
+_OTHER_MAP_AFTER_S = 30.0
 _NONCE_BYTES = 8
 #: Timeouts count timer steps of this length, so they do not expire while the process is paused.
 _STEP_S = 0.25
@@ -51,6 +60,9 @@ class OldCopies:
         self._token = new_request_id(state.rng)
         #: Last log index of each member whose map is not newer.
         self._answered: dict[NodeId, int] = {}
+        #: The highest epoch that a voter with a leader has reported.
+        self._led_epoch = 0
+        self._log_at: float | None = state.now + _OTHER_MAP_AFTER_S
         self._is_confirmed = False
         self._is_former_address_vacant = False
         self._probing_s = 0.0
@@ -112,14 +124,27 @@ class OldCopies:
             return
         if (reply.token, reply.cluster) != (self._token, current.cluster):
             return
+        has_leader = reply.leaderless_ms == 0
+        if has_leader:
+            self._led_epoch = max(self._led_epoch, reply.epoch)
         if reply.epoch > current.epoch:
-            self._remaining_s = state.options.confirm_s
+            self._keep_waiting(current, node, reply.epoch)
             state.log.fetch_map(EpochSeen(node, endpoint, reply.epoch, current.cluster), state.now)
         elif not self._stop_if_old(current):
             self._answered[node] = reply.last_index
             is_waiting = any(map(self._is_awaited, state.log.status.voters))
             if not (self._is_confirmed or is_waiting or self._former_address()):
                 self._confirm()
+            if self._is_confirmed and has_leader and self._led_epoch < current.epoch:
+                self._keep_waiting(current, node, reply.epoch)
+
+    def _keep_waiting(self, current: ClusterMap, node: NodeId, epoch: int) -> None:
+        state = self._state
+        self._remaining_s = max(self._remaining_s, state.options.confirm_s)
+        if self._log_at is not None and state.now >= self._log_at and node in current.members:
+            self._log_at, member = None, current.members[node].label
+            text = _OTHER_MAP.format(own=current.epoch, member=member, other=epoch)
+            state.outbox.log(logging.ERROR, text)
 
     def note_vacant(self, endpoint: Endpoint) -> None:
         """Notes that no process with this node's id answers at an address."""

@@ -15,6 +15,7 @@ from cluster import requests as r
 from cluster.control_state import ControlState
 from cluster.identity import ClusterId, Endpoint
 from cluster.membership.events import ForeignCluster
+from cluster.metadata.values import ClusterMap
 from cluster.transport.messages import ClusterRecovered, NodeStateReply, NodeStateRequest
 
 _REPEAT_S = 0.5
@@ -26,6 +27,13 @@ _WARNING_DELAY_S = 2.0
 #: A node contacts only one dead member per `reconnect_interval_s`, so gossip may be rare.
 _SHOWN_S = 300.0
 _CLUSTERS_MAX = 64
+#: The leader's map can lack a new member for a moment.
+_UNLISTED_AFTER_S = 30.0
+_UNLISTED = (
+    "{endpoint} has the id of this cluster, but the map has never listed it. Data directories "
+    "were probably restored from copies that were made before it joined, so it may serve other "
+    'keys. Keep clients away from it, and see "Diverged histories" in docs/cluster.md'
+)
 _ADDED_TWICE = (
     ". Both clusters may list the new node. Remove it from the one that it has not joined, with "
     "meridian-ctl decommission"
@@ -143,9 +151,29 @@ class OtherClusters:
             known.endpoint, known.heard_at = gossip.endpoint, now
 
     def warnings(self) -> tuple[str, ...]:
-        """Describes the other clusters whose gossip has arrived in the last minutes."""
-        state, current = self._state, self._state.map
-        if current is None or not self._contacts:
+        """Describes the other clusters whose gossip has arrived in the last minutes.
+
+        The leader of the metadata log also reports nodes with another history of its cluster.
+        """
+        current = self._state.map
+        return () if current is None else (*self._foreign(current), *self._unlisted(current))
+
+    def _unlisted(self, current: ClusterMap) -> tuple[str, ...]:
+        state = self._state
+        if not state.log.is_leader:  # any other node's map may be out of date
+            return ()
+        return tuple(
+            _UNLISTED.format(endpoint=member.endpoint)
+            for member in state.live_members()
+            if member.cluster == current.cluster
+            and member.node not in current.members
+            and member.node not in current.removed
+            and state.now >= member.changed_at + _UNLISTED_AFTER_S
+        )
+
+    def _foreign(self, current: ClusterMap) -> tuple[str, ...]:
+        state = self._state
+        if not self._contacts:
             return ()
         own = {current.cluster, *(former.cluster for former in current.continues)}
         joined = {it.endpoint for it in state.live_members() if it.cluster == current.cluster}

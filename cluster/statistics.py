@@ -19,7 +19,8 @@ class ControlStatistics:
         map_epoch, protocol: 0 without a map.
         reports: by member, as of the last `CollectReports`.
         counts: dropped packets and messages by reason.
-        other_clusters: a warning for each other cluster that has recently contacted this node.
+        other_clusters: a warning for each other cluster that has recently contacted this node,
+            and for each node with another history of this cluster.
     """
 
     stage: str

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from cluster.metadata.values import ClusterMap
 from cluster.options import ControlOptions
 from cluster.requests import Answer, Done, Meet, Request, RequestRefused
+from tests.harness.crashable_files import CrashableFileSystem
+from tests.sim.cluster_checkers import LogsMatch, MapsNeverGoBack, OneLeaderPerTerm, OneMapPerEpoch
 from tests.sim.cluster_network import Network, NetworkOptions
 from tests.sim.cluster_world import SimulatedMachine, World
 
@@ -75,3 +77,30 @@ def formed(count: int = 3, *, is_stop_expected: bool = False) -> CalmWorld:
     world.meet()
     world.run(5.0)
     return world
+
+
+def restart(world: CalmWorld, machine: SimulatedMachine) -> None:
+    world.world.crash(machine, "kept")
+    world.world.start(machine)
+
+
+def restart_all(world: CalmWorld, machines: list[SimulatedMachine]) -> None:
+    for machine in machines:
+        restart(world, machine)
+        world.run(5.0)
+
+
+def restore(world: CalmWorld, copies: list[CrashableFileSystem]) -> None:
+    """Stops all machines, and gives these disks to the first ones."""
+    for machine in world.world.running():
+        world.world.crash(machine, "kept")
+    for machine, copy in zip(world.machines, copies, strict=False):
+        machine.disk = copy
+    reset_checkers(world)
+
+
+def reset_checkers(world: CalmWorld) -> None:
+    """Allows restored nodes to use epochs and terms again."""
+    world.world.one_map, world.world.logs_match = OneMapPerEpoch(), LogsMatch()
+    world.world.one_leader = OneLeaderPerTerm()
+    world.world.never_back = MapsNeverGoBack()

@@ -7,15 +7,17 @@ from cluster.metadata import libraries, start_history
 from cluster.metadata.commands import AcceptLoss, SetSetting
 from cluster.metadata.voters import voters_wanted
 from cluster.requests import AcceptOldCopies, ForceSync, Form, Leave, Meet
-from tests.cluster.control.calm_world import CalmWorld, formed, map_of
-from tests.harness.crashable_files import CrashableFileSystem
-from tests.sim.cluster_checkers import LogsMatch, MapsNeverGoBack, OneLeaderPerTerm, OneMapPerEpoch
+from tests.cluster.control.calm_world import (
+    CalmWorld,
+    formed,
+    map_of,
+    reset_checkers,
+    restart,
+    restart_all,
+    restore,
+)
+from tests.sim.cluster_checkers import LogsMatch, OneLeaderPerTerm, OneMapPerEpoch
 from tests.sim.cluster_world import SimulatedMachine
-
-
-def restart(world: CalmWorld, machine: SimulatedMachine) -> None:
-    world.world.crash(machine, "kept")
-    world.world.start(machine)
 
 
 def set_back(world: CalmWorld, machine: SimulatedMachine) -> None:
@@ -310,13 +312,6 @@ def test_copies_that_start_one_by_one_follow_a_node_that_joined_later(count: int
     assert [map_of(machine).cluster for machine in old] == [map_of(new).cluster] * count
 
 
-def reset_checkers(world: CalmWorld) -> None:
-    """Allows restored nodes to use epochs and terms again."""
-    world.world.one_map, world.world.logs_match = OneMapPerEpoch(), LogsMatch()
-    world.world.one_leader = OneLeaderPerTerm()
-    world.world.never_back = MapsNeverGoBack()
-
-
 def accept_copies_from_long_ago(world: CalmWorld, *, is_known: bool) -> SimulatedMachine:
     """Restores and accepts `world.machines`, which stay down. Returns the node that was asked."""
     if is_known:
@@ -382,21 +377,6 @@ def test_copies_that_have_served_and_stopped_do_not_follow_the_recovery(stopped:
         world.world.start(machine)
         world.run(30.0)
     assert {map_of(machine).cluster for machine in world.machines} == {cluster}
-
-
-def restart_all(world: CalmWorld, machines: list[SimulatedMachine]) -> None:
-    for machine in machines:
-        restart(world, machine)
-        world.run(5.0)
-
-
-def restore(world: CalmWorld, copies: list[CrashableFileSystem]) -> None:
-    """Stops all machines, and gives these disks to the first ones."""
-    for machine in world.world.running():
-        world.world.crash(machine, "kept")
-    for machine, copy in zip(world.machines, copies, strict=False):
-        machine.disk = copy
-    reset_checkers(world)
 
 
 def test_copies_that_have_served_before_they_were_accepted_do_not_follow() -> None:

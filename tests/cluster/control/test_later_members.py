@@ -1,0 +1,106 @@
+"""Nodes that joined after the backup to which the rest of their cluster was restored."""
+
+import pytest
+
+from cluster.metadata.commands import SetSetting
+from tests.cluster.control.calm_world import (
+    CalmWorld,
+    formed,
+    map_of,
+    restart,
+    restart_all,
+    restore,
+)
+from tests.sim.cluster_checkers import LogsMatch, OneLeaderPerTerm, OneMapPerEpoch
+from tests.sim.cluster_world import SimulatedMachine
+
+
+@pytest.fixture(autouse=True)
+def _allow_two_histories(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OneLeaderPerTerm, "leads", lambda *_: None)
+    monkeypatch.setattr(LogsMatch, "saved", lambda *_: None)
+    monkeypatch.setattr(OneMapPerEpoch, "map_changed", lambda *_: None)
+
+
+def restore_without(world: CalmWorld, count: int, *, is_ahead: bool) -> list[SimulatedMachine]:
+    """Adds nodes, then runs the others on earlier copies. Returns the added ones, stopped."""
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in world.machines]
+    restart_all(world, world.machines)
+    later = [world.world.add(world.options) for _ in range(count)]
+    world.meet(*later)
+    world.run(30.0)
+    epoch = map_of(later[0]).epoch
+    restore(world, copies)
+    world.world.is_honest = False
+    for machine in world.machines:
+        world.world.start(machine)
+    world.run(20.0)
+    while is_ahead and map_of(world.machines[0]).epoch <= epoch:
+        world.must(world.machines[0], SetSetting("after", str(world.network.now)))
+    return later
+
+
+def stop_saving(machine: SimulatedMachine) -> None:
+    assert machine.process is not None
+    machine.process.is_saving = True  # no write ends
+
+
+def warnings(world: CalmWorld) -> list[str]:
+    planes = [machine.process.plane for machine in world.machines if machine.process]
+    return [text for plane in planes for text in plane.statistics().other_clusters]
+
+
+@pytest.mark.parametrize("is_ahead", [False, True])
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_later_member_serves_nothing_beside_the_restored_cluster(
+    count: int, is_ahead: bool
+) -> None:
+    world = formed()
+    later = restore_without(world, count, is_ahead=is_ahead)
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    for machine in later:
+        world.world.start(machine)
+    for _ in range(90):
+        world.run(1.0)
+        assert all(machine.process and machine.map is None for machine in later)
+    assert len([line for line in lines if "This node serves no keys" in line]) == count
+    assert all(machine.map is not None for machine in world.machines)
+
+    for machine in world.machines:
+        world.world.crash(machine, "kept")
+    world.run_until(lambda: all(machine.map is not None for machine in later))
+
+
+def test_the_restored_cluster_warns_of_later_members_that_have_their_own_majority() -> None:
+    world = formed(2)
+    later = restore_without(world, 2, is_ahead=False)
+    assert not warnings(world)
+    for machine in later:
+        world.world.start(machine)
+    world.run(60.0)
+    named = [text.split()[0] for text in warnings(world)]
+    assert sorted(named) == sorted(str(machine.port.endpoint) for machine in later)
+
+    for machine in later:
+        world.world.crash(machine, "kept")
+    world.run_until(lambda: not warnings(world), within_s=60.0)
+
+
+def test_a_lagging_voter_does_not_keep_a_restarted_node_from_serving() -> None:
+    """The metadata log has a leader, but cannot record the start."""
+    world = formed(7)
+    world.run(30.0)
+    by_role = sorted(world.machines, key=lambda machine: machine.state.log.status.role)
+    (leader,) = [it for it in by_role if it.state.log.is_leader]
+    followers = [it for it in by_role if it.state.log.status.role == "follower"]
+    restarted = by_role[-1]
+    assert restarted.state.log.status.role == "map follower"
+    stop_saving(followers[0])
+    world.must(leader, SetSetting("missed", "1"))
+    world.run(5.0)
+    assert map_of(followers[0]).epoch < map_of(restarted).epoch
+    for machine in followers[1:]:
+        stop_saving(machine)
+    restart(world, restarted)
+    world.run_until(lambda: restarted.map is not None)
