@@ -73,7 +73,7 @@ from cluster.transport.network import SocketListener, listen, listen_failure
 from cluster.transport.peer_sockets import PeerSockets
 from cluster.transport.poller import Poller
 from cluster.transport.statistics import DUPLICATE, OWN_ID, LinkView
-from cluster.transport.tls import TlsContexts, load_tls, read_dates
+from cluster.transport.tls import CertificateDates, TlsContexts, load_tls, read_dates
 from cluster.versions import PROTOCOL_MIN
 from storage.blocking import run_in_thread
 from storage.files import FileSystem
@@ -103,6 +103,7 @@ class _Resources:
     listener: SocketListener
     udp: socket.socket
     tls: TlsContexts | None
+    certificate_dates: CertificateDates | None
 
 
 @frozen
@@ -135,12 +136,10 @@ async def open_node(
             raise listen_failure(
                 failure, place, port_option="gossip-port", address_option="gossip-bind"
             ) from None
-        tls = None
+        tls = dates = None
         if pem := options.tls:
             tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
-            if problem := read_dates(pem.certificate).problem(io.wall_ms()):
-                text = "cluster-tls-cert-file %s %s, so other nodes will refuse this one"
-                logger.warning(text, pem.certificate, problem)
+            dates = read_dates(pem.certificate)
         if files is None:
             files = await run_in_thread(cluster_files, options.data_directory)
         opened = await run_in_thread(
@@ -149,7 +148,7 @@ async def open_node(
         cleanup.callback(opened.journal.close)
         if opened.journal.torn_bytes:
             logger.info("Dropped an incomplete write at the end of the cluster journal")
-        node = ClusterNode(options, opened, _Resources(files, listener, udp, tls), io, data)
+        node = ClusterNode(options, opened, _Resources(files, listener, udp, tls, dates), io, data)
         cleanup.pop_all()
     return node
 
@@ -171,6 +170,8 @@ class ClusterNode:
     ) -> None:
         self._options, self._io, self._data, self._files = options, io, data, resources.files
         self._rng = Random()
+        self._certificate_dates, self._logged_trouble = resources.certificate_dates, ""
+        self._log_certificate_trouble()
         self._plane = self._create_plane(opened, options.announced)
         identity = PeerIdentity(
             options.cluster_name, self.own_id, opened.identity.generation, options.announced
@@ -385,6 +386,7 @@ class ClusterNode:
             requests_refused=counts["requests_refused"],
             requests_timed_out=counts["requests_timed_out"],
             requests_waiting=len(self._requests),
+            certificate_trouble=self._certificate_trouble(),
         )
 
     # --- LinkHandler ---
@@ -444,6 +446,7 @@ class ClusterNode:
                 self._plane.on_deadline(now)
                 self.peers.on_deadline(now)
                 self._check_endpoint()
+                self._log_certificate_trouble()
                 if late := [key for key, r in self._requests.items() if r.expires_at <= now]:
                     self._counts["requests_timed_out"] += len(late)
                     self._abandon(late, _TIMED_OUT)
@@ -528,6 +531,23 @@ class ClusterNode:
             now=self._io.monotonic(),
         )
         return ControlPlane(state, opened.records)
+
+    def _certificate_trouble(self) -> str:
+        """Open links outlive the certificate, so nothing else shows its expiry."""
+        pem, dates = self._options.tls, self._certificate_dates
+        if pem is None or dates is None or not (problem := dates.problem(self._io.wall_ms())):
+            return ""
+        return (
+            f"the certificate that this node read from cluster-tls-cert-file {pem.certificate} "
+            f"{problem}, so other nodes refuse new connections. Check the clock, or replace "
+            'the file and restart the node; see "Renew a certificate" in docs/tls.md'
+        )
+
+    def _log_certificate_trouble(self) -> None:
+        trouble = self._certificate_trouble()
+        if trouble and trouble != self._logged_trouble:
+            logger.warning("%s", trouble[0].upper() + trouble[1:])
+        self._logged_trouble = trouble
 
     def _answer_older_build(self, link: Link, message: PeerMessage) -> None:
         """Shows the version in use to a peer that does not support it. Changes no state.

@@ -62,6 +62,7 @@ class ClusterStatistics:
         inputs: events that the control plane has handled.
         inputs_dropped: messages that found the inbox full.
         messages_unclaimed: data messages that arrived before the server was ready.
+        certificate_trouble: a warning if the certificate for links is not valid now, or empty.
     """
 
     control: ControlStatistics
@@ -76,3 +77,4 @@ class ClusterStatistics:
     requests_refused: int
     requests_timed_out: int
     requests_waiting: int
+    certificate_trouble: str = ""

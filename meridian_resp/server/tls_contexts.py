@@ -43,6 +43,7 @@ class TlsContextSource:
         self._wall_ms = wall_ms
         self._context: ssl.SSLContext | None = None
         self._dates: CertificateDates | None = None
+        self._logged_problem = ""
         if settings.tls_port:
             self._load()
         for name in _OPTIONS:
@@ -51,6 +52,7 @@ class TlsContextSource:
 
     def current(self) -> ssl.SSLContext:
         assert self._context is not None, "only used with tls-port"
+        self._log_problem()
         return self._context
 
     def _reload(self) -> None:
@@ -70,12 +72,20 @@ class TlsContextSource:
         context = load_context(self._settings)
         path = self._settings.located(self._settings.tls_cert_file)
         dates, now_ms = read_dates(path), self._wall_ms()
-        if problem := dates.problem(now_ms):
-            text = f"tls-cert-file {path} {problem}"
-            if self._dates is not None and not self._dates.problem(now_ms):
-                raise OSError(text)
-            logger.warning("%s, so clients that check it cannot connect", text)
-        self._context, self._dates = context, dates
+        problem = dates.problem(now_ms)
+        if problem and self._dates is not None and not self._dates.problem(now_ms):
+            raise OSError(f"tls-cert-file {path} {problem}")
+        self._context, self._dates, self._logged_problem = context, dates, ""
+        self._log_problem()
+
+    def _log_problem(self) -> None:
+        assert self._dates is not None, "only used with tls-port"
+        problem = self._dates.problem(self._wall_ms())
+        if problem and problem != self._logged_problem:
+            path = self._settings.located(self._settings.tls_cert_file)
+            text = "tls-cert-file %s %s, so clients that check it cannot connect"
+            logger.warning(text, path, problem)
+        self._logged_problem = problem
 
 
 def load_context(settings: Settings) -> ssl.SSLContext:

@@ -37,9 +37,11 @@ from cluster.requests import (
 from cluster.transport.datagrams import bind_datagrams
 from cluster.transport.messages import MapReply, MapRequest, NodeStateRequest, ProposalRequest
 from cluster.transport.network import listen
+from cluster.transport.tls import read_dates
 from cluster.versions import PROTOCOL_MAX
 from compat_tests.ports import free_port
 from meridian_resp.server.io import SystemIo
+from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.failing_files import FailWhile
 from tests.sim.cluster_world import SimulatedData
@@ -62,6 +64,7 @@ async def running(
     options: ClusterOptions,
     files: CrashableFileSystem | None = None,
     data: SimulatedData | None = None,
+    io_type: type[SystemIo] = SystemIo,
 ) -> AsyncIterator[ClusterNode]:
     async def read_links() -> None:
         while True:
@@ -70,7 +73,7 @@ async def running(
                 node.peers.on_ready(number, events)
             node.peers.flush()
 
-    with closing(SystemIo()) as io, trio.fail_after(60):
+    with closing(io_type()) as io, trio.fail_after(60):
         node = await open_node(options, io, data or SimulatedData(), files)
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
@@ -370,6 +373,27 @@ async def test_a_port_in_use_is_reported_before_anything_is_written(tmp_path: Pa
         with pytest.raises(OSError, match=f"on {HOST} port {options.listening.port}: "):
             await open_node(options, io, SimulatedData())
     assert not await trio.Path(options.data_directory).exists()
+
+
+@pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
+async def test_a_certificate_that_expires_is_reported_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Io(SystemIo):
+        def wall_ms(self) -> int:
+            return int(now_s * 1000)
+
+    pem = Authority(tmp_path / "authority").sign("node")
+    now_s = read_dates(pem.certificate).last_s
+    options = evolve(options_for(tmp_path), tls=TlsFiles(pem.certificate, pem.key, pem.authority))
+    async with running(options, io_type=Io) as node:
+        await node.request(Form())
+        assert not node.statistics().certificate_trouble
+        now_s += 1
+        assert "has expired" in node.statistics().certificate_trouble
+        await until(lambda: "has expired" in caplog.text)
+        await node.request(SetSetting("later", "yes"))
+    assert caplog.text.count("has expired") == 1
 
 
 async def test_a_failed_start_releases_the_ports(tmp_path: Path) -> None:

@@ -131,6 +131,9 @@ def troubles(port: ClusterPort) -> Iterable[str]:
 
 def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) -> Iterable[str]:
     live, busy = _live(port.members()), port.busy_members()
+    statistics = port.statistics()
+    if statistics.certificate_trouble:
+        yield statistics.certificate_trouble
     for node in sorted((cluster_map.members.keys() - live).intersection(busy)):
         member = cluster_map.members[node]
         yield (
@@ -174,7 +177,7 @@ def _troubles(port: ClusterPort, cluster_map: ClusterMap, overview: Overview) ->
             )
     yield from overview.crowded()
     yield from _shared_names(cluster_map, live)
-    yield from port.statistics().control.other_clusters
+    yield from statistics.control.other_clusters
 
 
 def _shared_names(cluster_map: ClusterMap, live: Collection[NodeId]) -> Iterable[str]:

@@ -42,6 +42,22 @@ def test_options_can_be_changed_after_the_certificate_has_expired(files: Credent
     assert source.current().verify_mode == ssl.CERT_NONE
 
 
+def test_the_first_connection_after_each_expiry_logs_a_warning(
+    files: Credentials, caplog: pytest.LogCaptureFixture
+) -> None:
+    settings = Settings(
+        tls_port=1, tls_cert_file=files.certificate, tls_key_file=files.key,
+        tls_ca_cert_file=files.authority,
+    )  # fmt: skip
+    last_s = read_dates(files.certificate).last_s
+    times_s = [last_s]
+    source = TlsContextSource(settings, lambda: int(times_s[-1] * 1000))
+    for late_s, warnings in ((0, 0), (1, 1), (2, 1), (0, 1), (1, 2)):
+        times_s.append(last_s + late_s)
+        source.current()
+        assert caplog.text.count("has expired") == warnings
+
+
 class Port:
     """A listener with a clock that advances by `step_s` at each reading."""
 

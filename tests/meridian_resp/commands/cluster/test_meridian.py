@@ -103,6 +103,13 @@ def test_contact_with_another_cluster_is_a_trouble() -> None:
     assert answered(runner, "CLUSTER-STATUS")["troubles"] == ["db2 is in another cluster"]
 
 
+def test_an_expired_certificate_is_a_trouble() -> None:
+    runner = ClusterRunner(is_enabled=False)
+    runner.fake.cluster = cluster = fake_cluster(first_map(3))
+    cluster.figures = evolve(cluster.figures, certificate_trouble="it has expired")
+    assert answered(runner, "CLUSTER-STATUS")["troubles"] == ["it has expired"]
+
+
 def test_help_names_every_subcommand() -> None:
     spec = ClusterRunner(is_enabled=False).commands.find(b"meridian")
     assert spec is not None
