@@ -58,6 +58,7 @@ from meridian_resp.keyspace.values import (
     live_bytes,
 )
 from meridian_resp.keyspace.watches import Watches, watched_version
+from storage import StorageError
 from storage.entry_format import next_keyspace
 from storage.keys import (
     PACK_SHORT_KEY,
@@ -122,6 +123,8 @@ class Keyspace:
         self.partitions: Partitions | None = None
         #: If not empty, this tick must not be logged, and its commands get this error.
         self._abandoned = ""
+        #: `counters.deleted_keys` before the evictions of this tick.
+        self._deleted_keys_before = 0
         self.large = LargeCollections(state)
         self._eviction = Eviction(state.all_databases, self.large.find_pinned, self.large.discard)
         self.memory_limit = MemoryLimit(state)
@@ -550,7 +553,15 @@ class Keyspace:
         if self._abandoned:
             self.numbered.undo_tick()
             raise TickAbandoned(self.take_abandonment())
-        return self.numbered.commit()
+        try:
+            return self.numbered.commit()
+        except StorageError:
+            self.discount_evictions()
+            raise
+
+    def discount_evictions(self) -> None:
+        """Must be called if the writes of `take_writes` are undone."""
+        self.counters.deleted_keys = self._deleted_keys_before
 
     def take_writes(self) -> list[PartitionWrite]:
         """Returns what this tick has changed in a cluster, to be appended to the logs."""
@@ -560,6 +571,7 @@ class Keyspace:
 
     def _prepare_commit(self) -> None:
         """Evicts keys above `maxmemory`, and writes the records of changed keys."""
+        self._deleted_keys_before = self.counters.deleted_keys
         if self.memory_limit.bytes_max and not self._abandoned:
             evicted = self.memory_limit.choose_evictions()
             for database, key in evicted:

@@ -437,6 +437,7 @@ class Replicas:
         if result.error is not None and writes:
             logger.error("The log could not be written, so writes were undone: %s", result.error)
         if refusal or result.error is not None:
+            self._keyspace.discount_evictions()
             for write in writes:
                 self._close(self.served[write.group.number])
                 self._unopened.append(write.group.number)

@@ -5,6 +5,7 @@ import trio
 from trio.abc import Clock
 
 from tests.harness.joined_servers import KEYS, JoinedServers
+from tests.meridian_resp.routing.test_levels import fill_disk
 
 A, B, C = KEYS.values()
 #: After this time, a node loads the partitions that it leads in place of another one.
@@ -163,3 +164,13 @@ async def test_a_restart_causes_evictions_only_if_a_node_stays_away(
     await servers.start(3)
     await servers.settle()
     assert (len(await servers.ask(4, "KEYS *")) < len(writes)) == is_evicted
+
+
+async def test_evictions_that_a_failed_append_undoes_are_not_counted(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await limit(servers, "allkeys-lru")
+    await servers.ask(1, f"SET {A} {'x' * 30_000}")
+    fill_disk(servers, 1)
+    assert (await servers.ask(1, f"SET {{{A}}}new {'x' * 30_000}")).startswith("UNKNOWN")
+    assert "evicted_keys:0\r\n" in await servers.ask(1, "INFO stats")

@@ -13,6 +13,7 @@ from meridian_resp.keyspace.values import live_bytes
 from tests.harness.crashable_files import CrashableFileSystem
 from tests.harness.memory_io import MemoryClient
 from tests.harness.simulated_server import LiveClient, SimulatedServer, request, serving
+from tests.meridian_resp.server.test_reactor import log_failure
 
 OOM = b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"
 LIMIT = 200_000
@@ -667,6 +668,17 @@ def test_a_script_that_is_undone_evicts_nothing() -> None:
     assert b"was undone" in server.ask(client, request("EVAL", script, 0))
     assert b"evicted_keys:0\r\n" in server.ask(client, "INFO stats")
     assert server.ask(watcher, "MULTI", "EXEC") == b"+OK\r\n*0\r\n"
+
+
+def test_evictions_that_a_failed_append_undoes_are_not_counted() -> None:
+    server = SimulatedServer(maxmemory_bytes=LIMIT).open()
+    client = server.connect()
+    server.ask(client, "CONFIG SET maxmemory-policy allkeys-lru")
+    fill(server, client, 0, 200)
+    log_failure(server)
+    assert server.ask(client, request("SET", "large", VALUE * 50)).startswith(b"-UNKNOWN")
+    evicted = 200 - int(server.ask(client, "DBSIZE")[1:])
+    assert b"evicted_keys:%d\r\n" % evicted in server.ask(client, "INFO stats")
 
 
 def test_an_empty_cache_is_not_searched_for_keys_to_evict() -> None:
