@@ -105,9 +105,15 @@ def load_command_line(line: CommandLine, *, like_redis: bool = False) -> Setting
         settings.start_warnings += (_OTHER_PASSWORDS,)
     if settings.cluster_enabled and is_limited_to_this_machine(settings):
         settings.start_warnings += (_LOCAL_NODES_ONLY,)
-    if 0 < settings.disk_reserve_mb < (needed_mb := needed_reserve_mb(settings)):
-        settings.start_warnings += (_SMALL_RESERVE.format(needed_mb),)
+    if warning := reserve_warning(settings):
+        settings.start_warnings += (warning,)
     return settings
+
+
+def reserve_warning(parameters: Parameters) -> str | None:
+    """Returns a warning if no compaction may fit into `disk-reserve-mb`."""
+    needed_mb = needed_reserve_mb(parameters)
+    return _SMALL_RESERVE.format(needed_mb) if 0 < parameters.disk_reserve_mb < needed_mb else None
 
 
 def _load_acl_file(settings: Settings) -> list[str]:

@@ -1,10 +1,12 @@
 """CONFIG: reading and changing the settings while the server runs."""
 
+import logging
 from typing import TYPE_CHECKING
 
 from meridian_resp.commands.declarations import ON_ALL_NODES
 from meridian_resp.commands.help_lines import help_reply, refuse_subcommand
 from meridian_resp.config.errors import ChangeError, RewriteError
+from meridian_resp.config.loading import reserve_warning
 from meridian_resp.config.rewrite import rewrite
 from meridian_resp.config.settings import SHOWN_NAMES
 from meridian_resp.errors import SYNTAX, CommandError
@@ -16,6 +18,8 @@ from meridian_resp.session.replies import LastingReply
 
 if TYPE_CHECKING:
     from meridian_resp.session.context import Context
+
+logger = logging.getLogger(__name__)
 
 _WILDCARDS = frozenset(b"*?[")
 
@@ -78,12 +82,16 @@ def config_set(context: Context, arguments: list[bytes]) -> Reply:
     """CONFIG SET parameter value [parameter value ...]."""
     if len(arguments) % 2:
         raise CommandError(SYNTAX)
+    reserve_mb = context.settings.disk_reserve_mb
     try:
         context.settings.change(list(zip(arguments[2::2], arguments[3::2], strict=True)))
     except ChangeError as refusal:
         raise CommandError(refusal.text) from None
     # Not in a hook: a later hook may refuse the change, and dropped entries cannot be restored.
     context.server.slow_log.resize(context.settings.slowlog_max_len)
+    is_changed = context.settings.disk_reserve_mb != reserve_mb
+    if is_changed and (warning := reserve_warning(context.settings)):
+        logger.warning("%s", warning)
     return LastingReply(OK)
 
 

@@ -614,3 +614,13 @@ async def test_each_compaction_has_its_own_attempts(
             assert (await client.ask("DEL missing")).startswith(NO_DELETION)
             await trio.sleep(0.2)
         assert server.engine.statistics().compaction_failures == 3
+
+
+def test_config_set_warns_of_a_reserve_that_is_too_small(caplog: pytest.LogCaptureFixture) -> None:
+    server = SimulatedServer().open()
+    client = server.connect()
+    for change in ("0", "192", "191 hz wrong"):
+        server.ask(client, f"CONFIG SET disk-reserve-mb {change}")
+    assert "too small" not in caplog.text
+    assert server.ask(client, "CONFIG SET disk-reserve-mb 191", "CONFIG SET hz 20") == OK * 2
+    assert caplog.text.count("Set it to at least 192") == 1
