@@ -349,8 +349,11 @@ class Expiry:
             if any(index.needs_sweep(state.now_ms) for index in indexes):
                 from_ms = state.expiry_index.begin_sweep()
                 state.field_index.begin_sweep()
+                cramped = set(filter(keyspace.memory_limit.is_cramped, state.all_databases))
+                state.unswept |= cramped
+                only = set(state.all_databases) - cramped if cramped else None
                 # New partitions need all their keys. The others are then indexed twice.
-                self._sweep = self._sweep_from(0 if opened else from_ms, None)
+                self._sweep = self._sweep_from(0 if opened else from_ms, only)
             elif opened:
                 self._sweep = self._sweep_from(0, opened)
             else:

@@ -134,6 +134,28 @@ async def test_eviction_resumes_in_a_partition_although_another_still_has_no_roo
         assert len(await servers.ask(1, f"KEYS {{{A}}}[0-9]*")) == 50
 
 
+async def test_keys_that_cannot_be_evicted_do_not_displace_others_from_the_expiry_index(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(5) as servers:
+        maps = Maps.starting_with(servers.map)
+        maps.move(sorted(maps.newest.partitions)[1], map(node_id, (1, 4, 5)))
+        await follow(servers, maps)
+        servers[1].node.keyspace.expiry_index._items_max = 100
+        await servers.ask(1, *[f"SET {{{A}}}{number} 1 EX 1000" for number in range(300)])
+        await write_until_refused(servers, autojump_clock)
+        await servers.ask(1, "CONFIG SET maxmemory 400kb maxmemory-policy volatile-ttl")
+        for number in range(30):
+            reply = await servers.ask(1, f"SET {{{KEYS[2]}}}{number} {VALUE} EX 2000")
+            await trio.sleep(0.1)
+        assert reply == "OK"
+        servers[2].files.capacity = None
+        await trio.sleep(15)
+        await servers.ask(1, "CONFIG SET maxmemory 10kb")
+        await trio.sleep(5)
+        assert await servers.ask(1, f"KEYS {{{A}}}[0-9]*") == []
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_leader_whose_followers_cannot_append_answers_at_one(
     servers: JoinedServers,
