@@ -97,7 +97,7 @@ class Routing:
                 for first, last in own.ranges:
                     self._numbers[first : last + 1] = [number] * (last - first + 1)
         if cluster_map is None:
-            self.leaders, self.leaderless, self.wanted = {}, {}, set()
+            self.leaderless, self.wanted = {}, set()
             self.leader_epoch = 0
             return
         self.is_down = self._settings.cluster_require_full_coverage and None in self._numbers

@@ -362,8 +362,6 @@ class Expiry:
             next(self._sweep)
         except StopIteration:
             self._sweep = None
-        if keyspace.effects.pending:
-            keyspace.apply()
         return self._sweep is not None
 
     def _sweep_from(self, from_ms: int, only: set[Database] | None) -> Generator[None]:
