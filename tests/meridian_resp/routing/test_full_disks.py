@@ -156,6 +156,20 @@ async def test_keys_that_cannot_be_evicted_do_not_displace_others_from_the_expir
         assert await servers.ask(1, f"KEYS {{{A}}}[0-9]*") == []
 
 
+async def test_a_partition_that_a_sweep_has_skipped_is_swept_when_it_has_room(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    servers[1].node.keyspace.expiry_index._items_max = 10
+    await servers.ask(1, *[f"SET {{{A}}}{number} 1 EX 30" for number in range(30)])
+    await write_until_refused(servers, autojump_clock)
+    await trio.sleep(1)
+    servers[1].node.keyspace.expiry_index._items_max = 100  # room in the index starts a sweep
+    await trio.sleep(35)
+    servers[2].files.capacity = None
+    await trio.sleep(5)
+    assert await servers.ask(1, "DBSIZE") == 2
+
+
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_a_leader_whose_followers_cannot_append_answers_at_one(
     servers: JoinedServers,
