@@ -103,6 +103,11 @@ def test_a_failover_through_a_starting_node_says_to_try_again(
     assert code == 1 and STARTING in complaint
 
 
+def test_other_releases_of_the_tool_recognize_a_starting_node() -> None:
+    text = "this node is starting and waits for the other members; try again in a moment"
+    assert text == STARTING
+
+
 def test_a_failover_names_a_datacenter_without_members(capsys: pytest.CaptureFixture[str]) -> None:
     cluster = fake_cluster(with_copies())
     code, _, complaint = ran(cluster, capsys, "datacenter", "failover", "--accept-loss", "dc3")
