@@ -62,7 +62,8 @@ class OldCopies:
         self._answered: dict[NodeId, int] = {}
         #: The highest epoch that a voter with a leader has reported.
         self._led_epoch = 0
-        self._log_at: float | None = state.now + _OTHER_MAP_AFTER_S
+        self._waited_s = 0.0
+        self._has_logged = False
         self._is_confirmed = False
         self._is_former_address_vacant = False
         self._probing_s = 0.0
@@ -141,8 +142,9 @@ class OldCopies:
     def _keep_waiting(self, current: ClusterMap, node: NodeId, epoch: int) -> None:
         state = self._state
         self._remaining_s = max(self._remaining_s, state.options.confirm_s)
-        if self._log_at is not None and state.now >= self._log_at and node in current.members:
-            self._log_at, member = None, current.members[node].label
+        is_due = self._waited_s >= _OTHER_MAP_AFTER_S and not self._has_logged
+        if is_due and node in current.members:
+            self._has_logged, member = True, current.members[node].label
             text = _OTHER_MAP.format(own=current.epoch, member=member, other=epoch)
             state.outbox.log(logging.ERROR, text)
 
@@ -169,6 +171,7 @@ class OldCopies:
     def on_deadline(self, now: float) -> None:
         state = self._state
         self._step_at = now + _STEP_S
+        self._waited_s += _STEP_S
         if state.log.leaderless_ms(now) == 0:
             self._remaining_s = state.options.leaderless_s
         if former := self._former_address():

@@ -104,3 +104,16 @@ def test_a_lagging_voter_does_not_keep_a_restarted_node_from_serving() -> None:
         stop_saving(machine)
     restart(world, restarted)
     world.run_until(lambda: restarted.map is not None)
+
+
+def test_a_pause_at_the_start_is_not_logged_as_another_history() -> None:
+    world = formed()
+    first, _, paused = world.machines
+    world.world.crash(paused, "kept")
+    world.must(first, SetSetting("missed", "1"))
+    lines: list[str] = []
+    world.network.print_line = lines.append
+    world.world.start(paused)
+    world.world.pause(paused, 35.0)
+    world.run_until(lambda: paused.map is not None, within_s=40.0)
+    assert not [line for line in lines if "This node serves no keys" in line]
