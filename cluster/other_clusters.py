@@ -156,11 +156,13 @@ class OtherClusters:
         The leader of the metadata log also reports nodes with another history of its cluster.
         """
         current = self._state.map
-        return () if current is None else (*self._foreign(current), *self._unlisted(current))
+        return () if current is None else (*self._foreign(current), *self._unlisted())
 
-    def _unlisted(self, current: ClusterMap) -> tuple[str, ...]:
-        state = self._state
-        if not state.log.is_leader:  # any other node's map may be out of date
+    def _unlisted(self) -> tuple[str, ...]:
+        """Only a leader that has applied its whole log is sure to have the newest map."""
+        state, group, status = self._state, self._state.log.group, self._state.log.status
+        current = None if group is None else group.map
+        if current is None or not state.log.is_leader or status.applied < status.last_index:
             return ()
         return tuple(
             _UNLISTED.format(endpoint=member.endpoint)

@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.metadata.commands import SetSetting
+from cluster.requests import Meet
 from tests.cluster.control.calm_world import (
     CalmWorld,
     formed,
@@ -117,3 +118,15 @@ def test_a_pause_at_the_start_is_not_logged_as_another_history() -> None:
     world.world.pause(paused, 35.0)
     world.run_until(lambda: paused.map is not None, within_s=40.0)
     assert not [line for line in lines if "This node serves no keys" in line]
+
+
+def test_a_leader_with_a_stalled_disk_does_not_warn_of_a_new_member() -> None:
+    world = formed()
+    (leader,) = [it for it in world.machines if it.state.log.is_leader]
+    stop_saving(leader)
+    new = world.world.add(world.options)
+    world.must(new, Meet((leader.port.endpoint,)))
+    world.run(45.0)
+    assert leader.state.log.is_leader and new.node in map_of(new).members
+    assert new.node not in map_of(leader).members
+    assert not warnings(world)
