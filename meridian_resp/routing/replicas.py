@@ -87,20 +87,22 @@ class Partition:
 
     Attributes:
         is_full: too much of its log is uncommitted, so new commands wait.
+        full_at: when it last became full.
+        is_stalled: it has been full for `cluster-forward-timeout`, so these commands fail.
     """
 
     __slots__ = (
-        "database", "first", "group", "is_closed", "is_full", "number", "opened_at", "slots",
-        "term",
+        "database", "first", "full_at", "group", "is_closed", "is_full", "is_stalled", "number",
+        "opened_at", "slots", "term",
     )  # fmt: skip
 
     def __init__(self, group: Group, database: PartitionDatabase, opened_at: float) -> None:
-        self.opened_at = opened_at
+        self.opened_at = self.full_at = opened_at
         self.group = group
         self.number, self.term, self.first = group.number, group.term, group.first
         self.slots = group.slots
         self.database = database
-        self.is_full = self.is_closed = False
+        self.is_full = self.is_stalled = self.is_closed = False
 
     @property
     def is_current(self) -> bool:
@@ -168,7 +170,7 @@ class Replicas:
         map: the cluster map that the core has.
         by_slot: the served partition of each slot. The list object never changes.
         has_changed: leaders or served partitions have changed. The server resets it.
-        has_room_again: a partition is no longer full. The server resets it.
+        must_wake_waiters: a partition is no longer full, or has stalled. The server resets it.
         overfilled: the full partitions that a script without declared keys has written to.
     """
 
@@ -204,7 +206,7 @@ class Replicas:
         self.map: ClusterMap | None = None
         self.by_slot: list[Partition | None] = [None] * SLOT_COUNT
         self.served: dict[int, Partition] = {}
-        self.has_changed = self.has_room_again = False
+        self.has_changed = self.must_wake_waiters = False
         #: Groups that will be served when their waiting entries are applied.
         self._unopened: list[int] = []
         self._full: list[Partition] = []
@@ -442,7 +444,7 @@ class Replicas:
                 self._close(self.served[write.group.number])
                 self._unopened.append(write.group.number)
         elif writes or self._full:
-            self._limit_uncommitted(writes)
+            self._limit_uncommitted(writes, now)
         if result.failed:
             self._fail(result.failed, append_failed(result.error) if result.error else "")
         for held in cast("list[Held]", result.released):
@@ -467,23 +469,27 @@ class Replicas:
         core.saved(number)
         self._output.request_tick()
 
-    def _limit_uncommitted(self, writes: list[Write]) -> None:
+    def _limit_uncommitted(self, writes: list[Write], now: float) -> None:
         # Each new segment of the log begins with a copy of all uncommitted entries, so together
         # they may take only a quarter of a segment.
         share = self._engine.store.options.segment_bytes // (4 * len(self.served) + 1)
         bytes_max = min(self.options.uncommitted_bytes_max, share)
         if self._full:
+            stalled_at = now - self._settings.cluster_forward_timeout_ms / 1000
             for partition in self._full:
                 if partition.is_closed or partition.group.log.waiting_bytes <= bytes_max:
                     partition.is_full, partition.group.log.full_index = False, 0
-                    self.has_room_again = True
+                    partition.is_stalled, self.must_wake_waiters = False, True
                     self.overfilled.discard(partition)
+                elif partition.full_at <= stalled_at and not partition.is_stalled:
+                    partition.is_stalled = self.must_wake_waiters = True
             self._full = [partition for partition in self._full if partition.is_full]
         for write in writes:
             if write.group.log.waiting_bytes > bytes_max:
                 partition = self.served[write.group.number]
                 if not partition.is_full:
                     partition.is_full, write.group.log.full_index = True, write.group.log.last
+                    partition.full_at = now
                     self._full.append(partition)
 
     def _fail(self, failures: list[Failed], refusal: str) -> None:

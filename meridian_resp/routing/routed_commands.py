@@ -54,7 +54,7 @@ from meridian_resp.transfer.backups import BACKUP_COMMANDS, checked_slot
 from storage import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Collection, Generator, Sequence
 
     from cluster.metadata.values import MapPartition
     from meridian_resp.keyspace.database import Database
@@ -397,11 +397,18 @@ class RoutedCommands:
         if not _must_run_here(context):
             self._forwarding.require_idle(context.session)
             if command.is_script and command.is_write and self._replicas.overfilled:
-                self._forwarding.wait_for_room(context.session)
+                self._wait_for_room(context.session, self._replicas.overfilled)
             is_publishing = command.spec.name in _PUBLISHING
             if is_publishing and not context.server.pubsub.take_turn(context.session):
                 self._forwarding.wait_for_room(context.session, is_publisher=True)
         return command.handler(context, arguments)
+
+    def _wait_for_room(self, session: Session, full: Collection[Partition]) -> None:
+        """Raises NotYet if there are full partitions, or CommandError if one has stalled."""
+        if any(partition.is_stalled for partition in full):
+            raise CommandError(NOT_READY)
+        if full:
+            self._forwarding.wait_for_room(session)
 
     def _route_search(self, command: _Command, context: Context, given: list[bytes]) -> Outcome:
         is_part = isinstance(context.session, ProxySession)
@@ -570,8 +577,8 @@ class RoutedCommands:
         keys = [key for spec, given in queue for key in keys_of(spec, split_level(given)[1])]
         if session.forwarded and (local or not keys or _must_follow_requests(session, queue)):
             self._forwarding.require_idle(session)
-        if (local or not keys) and not _must_run_here(context) and self._lacks_room(queue, keys):
-            self._forwarding.wait_for_room(session)
+        if (local or not keys) and not _must_run_here(context):
+            self._wait_for_room(session, self._find_full(queue, keys))
         publishes = any(spec.name in _PUBLISHING for spec, _ in queue)
         if publishes and not (_must_run_here(context) or context.server.pubsub.take_turn(session)):
             self._forwarding.wait_for_room(session, is_publisher=True)
@@ -614,14 +621,16 @@ class RoutedCommands:
             delay_next_command(request)
         return request
 
-    def _lacks_room(self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]) -> bool:
-        """Returns whether a transaction that cannot be forwarded may add to a full partition."""
+    def _find_full(
+        self, queue: list[tuple[CommandSpec, list[bytes]]], keys: list[bytes]
+    ) -> Collection[Partition]:
+        """Returns the full partitions to which a transaction that cannot be forwarded may add."""
         writes = [spec for spec, _ in queue if spec.flags & WRITING]
         if not keys:
             has_script = any(Flag.SCRIPT in spec.flags for spec in writes)
-            return has_script and bool(self._replicas.overfilled)
+            return self._replicas.overfilled if has_script else ()
         partition = self._served[slot_of(keys[0])]
-        return bool(writes and partition and partition.is_full)
+        return (partition,) if writes and partition and partition.is_full else ()
 
 
 def _is_ordered(spec: CommandSpec) -> bool:

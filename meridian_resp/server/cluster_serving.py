@@ -288,8 +288,8 @@ class ClusterServing:
             self._check(now)
         self.refresh()
         self._peers.flush()
-        if replicas.has_room_again:
-            replicas.has_room_again = False
+        if replicas.must_wake_waiters:
+            replicas.must_wake_waiters = False
             self.forwarding.report_room()
             execution.report_room()
         own = self.connections.own

@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 import trio
+from attrs import evolve
 from trio.testing import MockClock
 
 from cluster.replication import sender
@@ -13,6 +14,7 @@ from meridian_resp.session.session import Session
 from tests.harness.joined_servers import KEYS, joined
 
 KEY = KEYS[1]
+SCRIPT = f"EVAL return(redis.call('incr','{KEY}')) 0"
 
 
 @pytest.mark.parametrize(
@@ -110,6 +112,33 @@ async def test_requests_do_not_keep_waiting_for_room_at_a_leader_without_quorum(
     async with joined(4, appendfsync=AppendFsync.ALWAYS) as servers:
         monkeypatch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
         assert "nothing was done" in await servers.ask(4, *[f"INCR {KEY}"] * 15)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [[SCRIPT], ["MULTI", SCRIPT, "EXEC"], ["MULTI", "DBSIZE", f"INCR {KEY}", "EXEC"]],
+    ids=["script", "script in MULTI", "transaction"],
+)
+async def test_commands_that_cannot_be_forwarded_do_not_wait_for_room_forever(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, commands: list[str]
+) -> None:
+    async with joined(appendfsync=AppendFsync.ALWAYS) as servers:
+        client = servers.connect(1)
+        with monkeypatch.context() as patch:
+            patch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
+            servers.connect(1).send(f"SET {{{KEY}}}large {'x' * 60_000}")
+            servers[1].serving.replicas.options = evolve(
+                servers[1].serving.replicas.options, uncommitted_bytes_max=50_000
+            )
+            await servers.settle()
+            assert "may still take effect" in await client.ask(SCRIPT)
+            started = trio.current_time()
+            assert "nothing was done" in (await client.pipeline(*commands))[-1]
+            assert 2 < trio.current_time() - started < 5
+            assert await client.ask("PING") == "PONG"
+        servers[1].settings.appendfsync = AppendFsync.EVERYSEC
+        await trio.sleep(5)
+        assert await client.ask(SCRIPT) == 2
 
 
 @pytest.mark.parametrize("is_leader_isolated", [False, True])

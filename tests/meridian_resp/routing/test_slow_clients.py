@@ -187,10 +187,12 @@ async def test_a_long_command_catches_up_beside_a_client_that_has_waited_for_roo
     else:
         monkeypatch.setattr(server.settings, "turn_commands_max", 1)
         with monkeypatch.context() as patch:
-            patch.setattr(server.serving.replicas, "overfilled", [1])
+            patch.setattr(
+                server.serving.replicas, "overfilled", server.serving.replicas.served.values()
+            )
             waiting.send("EVAL return(1) 0", *["ECHO x"] * 100)
             assert await waiting.take() == []
-        server.serving.replicas.has_room_again = True
+        server.serving.replicas.must_wake_waiters = True
     reader.send(f"SMEMBERS {key}")
     assert len(await reader.read()) == 20_000
     assert 0 < len(calls) < 20
