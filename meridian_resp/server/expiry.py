@@ -310,7 +310,7 @@ class Expiry:
                 self._hash, self._hash_taken_ms = due[0], state.now_ms
             if not self._step_hash(self._hash):
                 if state.now_ms < self._hash_taken_ms:  # the clock went back; fields may remain
-                    state.field_index.add(self._hash_taken_ms, *self._hash)
+                    state.field_index.ask_for_sweep()
                 self._hash = None
             owed -= 1  # for each slice, or one large hash could take all the extra time
             if self._must_end(deadline + extra_s if owed > 0 else deadline):

@@ -267,18 +267,23 @@ async def test_fields_on_disk_are_removed_without_access(autojump_clock: object)
         assert not keyspace.jobs.by_name
 
 
-async def test_a_clock_that_steps_back_only_delays_the_removal(autojump_clock: object) -> None:
+@pytest.mark.parametrize(("first_ms", "then_ms"), [(0, -1000), (86_400_000, 0)])
+async def test_a_clock_that_steps_back_only_delays_the_removal(
+    autojump_clock: object, first_ms: int, then_ms: int
+) -> None:
     async with serving() as server:
         keyspace, wall_ms = server.node.keyspace, server.io.wall_ms
         await trio.sleep(1)  # the first sweep would index the hash a second time
         await LiveClient(server.io.connect(buffer_bytes=1 << 20)).ask(
             filling("h", 2000, "EX", "2"), "HSET h stays v"
         )
+        error_ms = first_ms
+        server.io.wall_ms = lambda: wall_ms() + error_ms  # type: ignore[method-assign] # a fake
         server.io.reading_s = 0.001  # so that a cycle removes only some of the fields
         while not keyspace.counters.expired_fields:  # noqa: ASYNC110 # there is no event for it
             await trio.sleep(0.005)
         assert keyspace.counters.expired_fields < 2000
-        server.io.wall_ms = lambda: wall_ms() - 1000  # type: ignore[method-assign] # a fake
+        error_ms = then_ms
         await trio.sleep(3)
         assert keyspace.counters.expired_fields == 2000
 
