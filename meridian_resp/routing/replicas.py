@@ -87,7 +87,7 @@ class Partition:
 
     Attributes:
         is_full: too much of its log is uncommitted, so new commands wait.
-        full_at: when it last became full.
+        full_at: when it last became full, plus the pauses of this node since then.
         is_stalled: it has been full for `cluster-forward-timeout`, so these commands fail.
     """
 
@@ -404,6 +404,14 @@ class Replicas:
         self._uses.append((session, len(session.replies.ready), pair))
         if is_write:
             note_write(session, partition.number, partition.term, level)
+
+    # --- timeouts ---
+
+    def excuse_pause(self, seconds: float) -> None:
+        """Extends the timeouts by a pause in which this node read no acknowledgements."""
+        self.core.excuse_pause(seconds)
+        for partition in self._full:
+            partition.full_at += seconds
 
     # --- the end of a tick ---
 

@@ -311,7 +311,7 @@ class ClusterServing:
         pause_s = now - self._due_at
         if pause_s > _CHECK_S:
             self._due_at = now
-            self.replicas.core.excuse_pause(pause_s)
+            self.replicas.excuse_pause(pause_s)
             self.forwarding.excuse_pause(pause_s, now)
             for connection in self.connections.by_node.values():
                 connection.heard_at += pause_s

@@ -141,6 +141,27 @@ async def test_commands_that_cannot_be_forwarded_do_not_wait_for_room_forever(
         assert await client.ask(SCRIPT) == 2
 
 
+async def test_a_pause_of_the_leader_does_not_fail_scripts_that_wait_for_room(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined(election_timeout_ms=20_000) as servers:
+        replicas = servers[1].serving.replicas
+        replicas.options = evolve(replicas.options, uncommitted_bytes_max=50_000)
+        servers.held = {(1, 2), (1, 3)}
+        first, second = servers.connect(1), servers.connect(1)
+        for client, command in [
+            (servers.connect(1), f"SET {{{KEY}}}large {'x' * 60_000}"),
+            (first, f"CONSISTENCY ONE {SCRIPT}"),
+            (second, SCRIPT),
+        ]:
+            client.send(command)
+            await trio.sleep(0.01)
+        await servers.pause(1, 6)
+        await trio.sleep(0.01)
+        servers.heal()
+        assert await first.replies(1) + await second.replies(1) == [1, 2]
+
+
 @pytest.mark.parametrize("is_leader_isolated", [False, True])
 async def test_a_long_script_of_the_sender_does_not_count_towards_the_timeout(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_leader_isolated: bool
