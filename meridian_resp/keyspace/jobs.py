@@ -111,6 +111,7 @@ class Job:
             use this to detect that it has stalled.
         refusal: the error for the command of a job that must not start again; see `refuse`.
         is_removal, is_paused: see `Jobs.pause_removals`.
+        applied, advanced_at: see `Jobs.refuse_stalled`.
     """
 
     def __init__(
@@ -134,6 +135,7 @@ class Job:
         self.result: object = None
         self.failure: Exception | None = None
         self.refusal = ""
+        self.applied, self.advanced_at = -1, 0.0
         #: The log's last index at the start of each recent slice.
         self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
 
@@ -348,6 +350,19 @@ class Jobs[D]:
         self.are_removals_paused = is_paused
         for job in self.by_name.values():
             job.is_paused = is_paused and job.is_removal
+
+    def refuse_stalled(self, now: float, timeout_s: float, text: str) -> None:
+        """Refuses the drafts that have waited this long without a commit. Call it regularly.
+
+        Removals keep waiting, because they do not belong to one command.
+        """
+        for job in self.by_name.values():
+            if job.log is None or job.is_removal:
+                continue
+            if job.applied != job.log.applied or not job.must_wait:
+                job.applied, job.advanced_at = job.log.applied, now
+            elif now - job.advanced_at >= timeout_s:
+                job.refuse(text)
 
     def cancel(self, database: D) -> None:
         """Marks all jobs that use a database as stale."""

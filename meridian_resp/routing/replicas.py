@@ -412,6 +412,13 @@ class Replicas:
         self.core.excuse_pause(seconds)
         for partition in self._full:
             partition.full_at += seconds
+        for job in self._keyspace.jobs.by_name.values():
+            job.advanced_at += seconds
+
+    def refuse_stalled_jobs(self, now: float, text: str) -> None:
+        """Fails the long writes that have waited for a commit for `cluster-forward-timeout`."""
+        timeout_s = self._settings.cluster_forward_timeout_ms / 1000
+        self._keyspace.jobs.refuse_stalled(now, timeout_s, text)
 
     # --- the end of a tick ---
 

@@ -21,6 +21,7 @@ from cluster.transport.messages import GroupConnection, GroupMessages
 from meridian_resp.config.choices import AppendFsync
 from meridian_resp.routing.change_feed import ChangeFeed
 from meridian_resp.routing.connections import Connections
+from meridian_resp.routing.forward_execution import NOT_READY
 from meridian_resp.routing.forwarding import Forwarding
 from meridian_resp.routing.gathering import Gathering
 from meridian_resp.routing.publications import MovedSubscribers, Publishing, Receiving
@@ -327,6 +328,7 @@ class ClusterServing:
         for session in self._moved_subscribers.find(now):
             self._output.close_after_output(session, "its shard channel has another leader")
         self.execution.retry_held()
+        self.replicas.refuse_stalled_jobs(now, NOT_READY)
         self.replicas.decline_if_refusing()
         self.health.log_changes(now)
         if reports := self.replicas.core.take_reports():

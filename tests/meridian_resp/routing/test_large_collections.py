@@ -10,6 +10,8 @@ from trio.abc import Clock
 from trio.testing import MockClock
 
 from cluster.raft import Role
+from cluster.replication import sender
+from meridian_resp.config.choices import AppendFsync
 from meridian_resp.keyspace import slices
 from meridian_resp.keyspace.collection import Collection
 from meridian_resp.keyspace.database import Database
@@ -337,6 +339,46 @@ async def test_a_leader_rests_while_a_write_waits_for_a_job_that_waits_for_commi
     assert await copier.replies(1) + await writer.replies(1) == [1, 101]
     copied = await servers.ask(4, f"LRANGE {NEW} 0 -1")
     assert copied == NAMES or (loses_leadership and copied == [*NAMES, "last"])
+
+
+@pytest.mark.parametrize("via", [1, 4])
+@pytest.mark.parametrize("command", [f"RENAME {OLD} {NEW}", f"SORT {OLD} ALPHA STORE {NEW}"])
+async def test_a_long_write_fails_if_its_leader_stays_but_cannot_commit(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, via: int, command: str
+) -> None:
+    async with joined(4, appendfsync=AppendFsync.ALWAYS) as servers:
+        await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
+        client, writer = servers.connect(via), servers.connect(via)
+        with monkeypatch.context() as patch:
+            patch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
+            started = trio.current_time()
+            client.send(command, "PING")
+            assert await client.take() == []
+            assert (await writer.ask(f"RPUSH {OLD} last")).startswith("NOQUORUM")
+            refusal, pong = await client.replies(2)
+            assert refusal.startswith("NOQUORUM") and pong == "PONG"
+            assert 5 < trio.current_time() - started < 7
+        for server in servers.running.values():
+            server.settings.appendfsync = AppendFsync.EVERYSEC
+        await trio.sleep(5)
+        assert await client.pipeline(f"EXISTS {NEW}", f"LLEN {OLD}") == [0, 101]
+        for _ in range(2):
+            await compact(servers, 1)
+        assert stored_elements(servers[1]) == 101
+        assert await client.ask(command, f"LRANGE {NEW} 0 -1") == [*NAMES, "last"]
+
+
+async def test_a_long_write_outlasts_a_pause_of_its_leader(autojump_clock: MockClock) -> None:
+    async with joined(election_timeout_ms=20_000) as servers:
+        await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
+        servers.held = {(1, 2), (1, 3)}
+        client = servers.connect(1)
+        client.send(f"COPY {OLD} {NEW}")
+        await trio.sleep(0.6)
+        await servers.pause(1, 6)
+        assert await client.take() == []
+        servers.heal()
+        assert await client.replies(1) == [1]
 
 
 async def test_a_forwarded_command_may_take_longer_than_the_timeout(
