@@ -416,9 +416,10 @@ class Replicas:
             job.advanced_at += seconds
 
     def refuse_stalled_jobs(self, now: float, text: str) -> None:
-        """Fails the long writes that have waited for a commit for `cluster-forward-timeout`."""
-        timeout_s = self._settings.cluster_forward_timeout_ms / 1000
-        self._keyspace.jobs.refuse_stalled(now, timeout_s, text)
+        """Fails the long writes that have waited too long for a commit."""
+        settings = self._settings
+        timeout_ms = max(settings.cluster_forward_timeout_ms, settings.quorum_timeout_ms)
+        self._keyspace.jobs.refuse_stalled(now, timeout_ms / 1000, text)
 
     # --- the end of a tick ---
 

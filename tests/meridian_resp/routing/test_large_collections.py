@@ -368,6 +368,20 @@ async def test_a_long_write_fails_if_its_leader_stays_but_cannot_commit(
         assert await client.ask(command, f"LRANGE {NEW} 0 -1") == [*NAMES, "last"]
 
 
+async def test_a_long_write_waits_for_slow_followers_as_long_as_a_short_one(
+    autojump_clock: MockClock,
+) -> None:
+    async with joined(cluster_forward_timeout_ms=100) as servers:
+        await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
+        servers.held = {(2, 1), (3, 1)}
+        short, long = servers.connect(1), servers.connect(1)
+        short.send(f"SET {KEYS[1]} v")
+        long.send(f"COPY {OLD} {NEW}")
+        await trio.sleep(0.7)
+        servers.heal()
+        assert await short.replies(1) + await long.replies(1) == ["OK", 1]
+
+
 async def test_a_long_write_outlasts_a_pause_of_its_leader(autojump_clock: MockClock) -> None:
     async with joined(election_timeout_ms=20_000) as servers:
         await servers.ask(1, f"RPUSH {OLD} {' '.join(NAMES)}")
