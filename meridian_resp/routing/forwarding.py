@@ -321,7 +321,7 @@ class Forwarding:
         raise NotYet
 
     def report_room(self) -> None:
-        """Must be called when a full partition gets room or stalls, or publishers may continue."""
+        """Must be called when a partition gets room or is overdue, or publishers may continue."""
         sessions, self._without_room = self._without_room, {}
         for session, is_publisher in sessions.items():
             if not is_publisher:

@@ -88,11 +88,12 @@ class Partition:
     Attributes:
         is_full: too much of its log is uncommitted, so new commands wait.
         full_at: when it last became full, plus the pauses of this node since then.
-        is_stalled: it has been full for `cluster-forward-timeout`, so these commands fail.
+        is_overdue: it has been full for `cluster-forward-timeout`, so commands that cannot be
+            forwarded fail instead of waiting. Forwarded requests have their own timeout.
     """
 
     __slots__ = (
-        "database", "first", "full_at", "group", "is_closed", "is_full", "is_stalled", "number",
+        "database", "first", "full_at", "group", "is_closed", "is_full", "is_overdue", "number",
         "opened_at", "slots", "term",
     )  # fmt: skip
 
@@ -102,7 +103,7 @@ class Partition:
         self.number, self.term, self.first = group.number, group.term, group.first
         self.slots = group.slots
         self.database = database
-        self.is_full = self.is_stalled = self.is_closed = False
+        self.is_full = self.is_overdue = self.is_closed = False
 
     @property
     def is_current(self) -> bool:
@@ -170,7 +171,7 @@ class Replicas:
         map: the cluster map that the core has.
         by_slot: the served partition of each slot. The list object never changes.
         has_changed: leaders or served partitions have changed. The server resets it.
-        must_wake_waiters: a partition is no longer full, or has stalled. The server resets it.
+        must_wake_waiters: a partition is no longer full, or is overdue. The server resets it.
         overfilled: the full partitions that a script without declared keys has written to.
     """
 
@@ -491,14 +492,14 @@ class Replicas:
         share = self._engine.store.options.segment_bytes // (4 * len(self.served) + 1)
         bytes_max = min(self.options.uncommitted_bytes_max, share)
         if self._full:
-            stalled_at = now - self._settings.cluster_forward_timeout_ms / 1000
+            overdue_at = now - self._settings.cluster_forward_timeout_ms / 1000
             for partition in self._full:
                 if partition.is_closed or partition.group.log.waiting_bytes <= bytes_max:
                     partition.is_full, partition.group.log.full_index = False, 0
-                    partition.is_stalled, self.must_wake_waiters = False, True
+                    partition.is_overdue, self.must_wake_waiters = False, True
                     self.overfilled.discard(partition)
-                elif partition.full_at <= stalled_at and not partition.is_stalled:
-                    partition.is_stalled = self.must_wake_waiters = True
+                elif partition.full_at <= overdue_at and not partition.is_overdue:
+                    partition.is_overdue = self.must_wake_waiters = True
             self._full = [partition for partition in self._full if partition.is_full]
         for write in writes:
             if write.group.log.waiting_bytes > bytes_max:

@@ -404,8 +404,8 @@ class RoutedCommands:
         return command.handler(context, arguments)
 
     def _wait_for_room(self, session: Session, full: Collection[Partition]) -> None:
-        """Raises NotYet if there are full partitions, or CommandError if one has stalled."""
-        if any(partition.is_stalled for partition in full):
+        """Raises NotYet if there are full partitions, or CommandError if one is overdue."""
+        if any(partition.is_overdue for partition in full):
             raise CommandError(NOT_READY)
         if full:
             self._forwarding.wait_for_room(session)
