@@ -13,8 +13,8 @@ An old copy also has an old map. So a restarted node asks the other members befo
   Without this check, a copy of a cluster's only voter could replace the running voter.
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
-* The wait does not end while a member has a newer map, or while all voters that have a leader have
-  an older one. They may run on copies that were made before this node joined.
+* These timeouts do not expire while a member reports a newer map, or while voters have a leader
+  and all of those report an older map. They may run on copies from before this node joined.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.

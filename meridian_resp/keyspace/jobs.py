@@ -111,7 +111,8 @@ class Job:
             use this to detect that it has stalled.
         refusal: the error for the command of a job that must not start again; see `refuse`.
         is_removal, is_paused: see `Jobs.pause_removals`.
-        applied, advanced_at: see `Jobs.refuse_stalled`.
+        applied: `log.applied` at the last call of `Jobs.refuse_stalled`.
+        advanced_at: when that method last found a new commit, or that the job could run.
     """
 
     def __init__(

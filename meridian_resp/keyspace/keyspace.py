@@ -560,7 +560,7 @@ class Keyspace:
             raise
 
     def discount_evictions(self) -> None:
-        """Must be called if the writes of `take_writes` are undone."""
+        """Takes this tick's evictions out of `evicted_keys`. Call it if the tick is undone."""
         self.counters.deleted_keys = self._deleted_keys_before
 
     def take_writes(self) -> list[PartitionWrite]:
