@@ -491,7 +491,7 @@ class Parameters(StorageParameters):
     cluster_forward_timeout_ms: int = integer(
         "cluster-forward-timeout", 5000, 10, INT32_MAX, Section.CLUSTER,
         "Time that a request waits for a leader, and then for its answer. Afterwards the client"
-        " gets an error.", unit="ms",
+        " gets an error. It also limits most waits for a leader that cannot commit.", unit="ms",
     )
     peer_queue_max_bytes: int = memory(
         "peer-queue-max", 64 * _MEGABYTE, 16 * _MEGABYTE, Section.CLUSTER,
