@@ -29,7 +29,7 @@ def add(commands: Commands) -> None:
     health.add_argument(
         "--cluster",
         action="store_true",
-        help="also require that all nodes are up and all partitions have all their copies",
+        help="also fail on any cluster problem that status shows, such as a missing node or copy",
     )
 
 
