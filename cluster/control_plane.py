@@ -196,7 +196,7 @@ class ControlPlane:
             reports=self._reporting.reports,
             counts=dict(state.outbox.counts),
             protocol=0 if state.map is None else state.map.protocol,
-            other_clusters=self._others.warnings(),
+            other_clusters=self._old_copies.warnings() + self._others.warnings(),
         )
 
     def check_invariants(self) -> None:

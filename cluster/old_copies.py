@@ -63,7 +63,7 @@ class OldCopies:
         #: The highest epoch that a voter with a leader has reported.
         self._led_epoch = 0
         self._waited_s = 0.0
-        self._has_logged = False
+        self._logged = ""
         self._is_confirmed = False
         self._is_former_address_vacant = False
         self._probing_s = 0.0
@@ -73,6 +73,10 @@ class OldCopies:
     def records(self) -> list[Record]:
         kind = RecordKind.STARTED
         return [Record(kind, nonce.to_bytes(_NONCE_BYTES, "big")) for nonce in self._earlier]
+
+    def warnings(self) -> tuple[str, ...]:
+        """Says why this node is still starting, if it has waited long for another map."""
+        return (self._logged,) if self._logged and self._state.is_unverified else ()
 
     @property
     def may_vote(self) -> bool:
@@ -142,11 +146,10 @@ class OldCopies:
     def _keep_waiting(self, current: ClusterMap, node: NodeId, epoch: int) -> None:
         state = self._state
         self._remaining_s = max(self._remaining_s, state.options.confirm_s)
-        is_due = self._waited_s >= _OTHER_MAP_AFTER_S and not self._has_logged
-        if is_due and node in current.members:
-            self._has_logged, member = True, current.members[node].label
-            text = _OTHER_MAP.format(own=current.epoch, member=member, other=epoch)
-            state.outbox.log(logging.ERROR, text)
+        if self._waited_s >= _OTHER_MAP_AFTER_S and not self._logged and node in current.members:
+            member = current.members[node].label
+            self._logged = _OTHER_MAP.format(own=current.epoch, member=member, other=epoch)
+            state.outbox.log(logging.ERROR, self._logged)
 
     def note_vacant(self, endpoint: Endpoint) -> None:
         """Notes that no process with this node's id answers at an address."""

@@ -80,7 +80,7 @@ def status_document(port: ClusterPort, throttle_mb: int) -> JsonObject:
         return document | {
             "claims": plain(port.claims()),
             "unserved": [reason],
-            "troubles": [reason],
+            "troubles": list(troubles(port)),
         }
     overview = overview_of(port, cluster_map)
     partitions = cluster_map.partitions.values()
@@ -125,7 +125,9 @@ def troubles(port: ClusterPort) -> Iterable[str]:
     """Returns warnings for the operator, without asking other nodes for their reports."""
     cluster_map = port.map()
     if cluster_map is None:
-        return [why_no_map(port)]
+        statistics = port.statistics()
+        causes = statistics.certificate_trouble, *statistics.control.other_clusters
+        return [why_no_map(port), *filter(None, causes)]
     return _troubles(port, cluster_map, Overview(cluster_map, _live(port.members())))
 
 

@@ -46,8 +46,8 @@ def stop_saving(machine: SimulatedMachine) -> None:
     machine.process.is_saving = True  # no write ends
 
 
-def warnings(world: CalmWorld) -> list[str]:
-    planes = [machine.process.plane for machine in world.machines if machine.process]
+def warnings(machines: list[SimulatedMachine]) -> list[str]:
+    planes = [machine.process.plane for machine in machines if machine.process]
     return [text for plane in planes for text in plane.statistics().other_clusters]
 
 
@@ -66,26 +66,30 @@ def test_a_later_member_serves_nothing_beside_the_restored_cluster(
         world.run(1.0)
         assert all(machine.process and machine.map is None for machine in later)
     assert len([line for line in lines if "This node serves no keys" in line]) == count
+    assert [text.startswith("This node serves no keys") for text in warnings(later)] == [
+        True
+    ] * count
     assert all(machine.map is not None for machine in world.machines)
 
     for machine in world.machines:
         world.world.crash(machine, "kept")
     world.run_until(lambda: all(machine.map is not None for machine in later))
+    assert not warnings(later)
 
 
 def test_the_restored_cluster_warns_of_later_members_that_have_their_own_majority() -> None:
     world = formed(2)
     later = restore_without(world, 2, is_ahead=False)
-    assert not warnings(world)
+    assert not warnings(world.machines)
     for machine in later:
         world.world.start(machine)
     world.run(60.0)
-    named = [text.split()[0] for text in warnings(world)]
+    named = [text.split()[0] for text in warnings(world.machines)]
     assert sorted(named) == sorted(str(machine.port.endpoint) for machine in later)
 
     for machine in later:
         world.world.crash(machine, "kept")
-    world.run_until(lambda: not warnings(world), within_s=60.0)
+    world.run_until(lambda: not warnings(world.machines), within_s=60.0)
 
 
 def test_a_lagging_voter_does_not_keep_a_restarted_node_from_serving() -> None:
@@ -129,4 +133,4 @@ def test_a_leader_with_a_stalled_disk_does_not_warn_of_a_new_member() -> None:
     world.run(45.0)
     assert leader.state.log.is_leader and new.node in map_of(new).members
     assert new.node not in map_of(leader).members
-    assert not warnings(world)
+    assert not warnings(world.machines)

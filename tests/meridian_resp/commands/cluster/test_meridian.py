@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cluster.identity import Endpoint
 from cluster.metadata.commands import UpdateMember
 from cluster.metadata.metadata_log import MetadataStatus
+from cluster.overview import STARTING
 from meridian_resp.commands.cluster.meridian import HELP
 from meridian_resp.session.registry import Flag, all_categories
 from tests.cluster.metadata.maps import first_map, member, run
@@ -108,6 +109,16 @@ def test_an_expired_certificate_is_a_trouble() -> None:
     runner.fake.cluster = cluster = fake_cluster(first_map(3))
     cluster.figures = evolve(cluster.figures, certificate_trouble="it has expired")
     assert answered(runner, "CLUSTER-STATUS")["troubles"] == ["it has expired"]
+
+
+def test_a_starting_node_says_why_it_cannot_serve() -> None:
+    runner = ClusterRunner(is_enabled=False)
+    runner.fake.cluster = cluster = fake_cluster()
+    cluster.is_starting = True
+    control = evolve(cluster.figures.control, other_clusters=("db2 has another map",))
+    cluster.figures = evolve(cluster.figures, control=control, certificate_trouble="expired")
+    troubles = answered(runner, "CLUSTER-STATUS")["troubles"]
+    assert troubles == [STARTING, "expired", "db2 has another map"]
 
 
 def test_help_names_every_subcommand() -> None:
