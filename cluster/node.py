@@ -139,7 +139,7 @@ async def open_node(
         tls = dates = None
         if pem := options.tls:
             tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
-            dates = read_dates(pem.certificate)
+            dates = read_dates(pem.certificate, pem.authority)
         if files is None:
             files = await run_in_thread(cluster_files, options.data_directory)
         opened = await run_in_thread(
@@ -372,7 +372,7 @@ class ClusterNode:
         self.peers.drop(link, reason)
 
     def statistics(self) -> ClusterStatistics:
-        counts = self._counts
+        counts, dates = self._counts, self._certificate_dates
         return ClusterStatistics(
             control=self._plane.statistics(),
             peers=self.peers.statistics(),
@@ -387,6 +387,7 @@ class ClusterNode:
             requests_timed_out=counts["requests_timed_out"],
             requests_waiting=len(self._requests),
             certificate_trouble=self._certificate_trouble(),
+            certificate_remaining_s=dates.remaining_s(self._io.wall_ms()) if dates else math.inf,
         )
 
     # --- LinkHandler ---
@@ -539,8 +540,9 @@ class ClusterNode:
             return ""
         return (
             f"the certificate that this node read from cluster-tls-cert-file {pem.certificate} "
-            f"{problem}, so other nodes refuse new connections. Check the clock, or replace "
-            'the file and restart the node; see "Renew a certificate" in docs/tls.md'
+            f"or its authority in {pem.authority} {problem}, so new connections to other nodes "
+            "fail. Check the clock, or replace the files and restart the node; see "
+            '"Renew a certificate" in docs/tls.md'
         )
 
     def _log_certificate_trouble(self) -> None:

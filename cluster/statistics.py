@@ -1,5 +1,6 @@
 """Figures of a cluster node for INFO, `/status` and `/metrics`. Counters begin at its start."""
 
+import math
 from collections.abc import Mapping
 
 from attrs import frozen
@@ -63,6 +64,7 @@ class ClusterStatistics:
         inputs_dropped: messages that found the inbox full.
         messages_unclaimed: data messages that arrived before the server was ready.
         certificate_trouble: a warning if the certificate for links is not valid now, or empty.
+        certificate_remaining_s: time until it or one of its issuers expires; infinite without TLS.
     """
 
     control: ControlStatistics
@@ -78,3 +80,4 @@ class ClusterStatistics:
     requests_timed_out: int
     requests_waiting: int
     certificate_trouble: str = ""
+    certificate_remaining_s: float = math.inf

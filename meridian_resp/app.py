@@ -55,7 +55,6 @@ from meridian_resp.server.open_files import raise_open_files_limit
 from meridian_resp.server.signals import stop_on_signal
 from meridian_resp.server.supervisor import Supervisor, find_supervisor
 from meridian_resp.server.tls import TlsConnection, TlsListener
-from meridian_resp.server.tls_contexts import TlsContextSource
 from meridian_resp.session.handlers import Command
 from meridian_resp.session.permissions import rule_names
 from meridian_resp.session.registry import CommandTable
@@ -494,9 +493,8 @@ async def _drain(node: Node, settings: Settings) -> None:
 def _listen(node: Node, settings: Settings, assignment: Assignment | None = None) -> None:
     """Opens all client listeners. Raises OSError, with the address in its message."""
     listeners = node.listeners
-    contexts = TlsContextSource(settings, node.io.wall_ms)
     passed = [assignment.listener(is_tls=True)] if assignment else []
-    opened = _listen_on_ports(node, settings, contexts, passed)
+    opened = _listen_on_ports(node, settings, passed)
     for listener in opened:
         listeners.add(listener)
     if assignment is not None:
@@ -520,11 +518,11 @@ def _listen(node: Node, settings: Settings, assignment: Assignment | None = None
             has_port = settings.port or settings.tls_port
             if not settings.unixsocket and not (has_port and settings.bind):
                 raise OSError("nothing to listen on without port, bind and unixsocket")
-            opened.extend(_listen_on_ports(node, settings, contexts))
+            opened.extend(_listen_on_ports(node, settings))
             served = wanted
         except OSError as failure:
             settings.port, settings.tls_port, settings.bind = served
-            opened.extend(_listen_on_ports(node, settings, contexts))
+            opened.extend(_listen_on_ports(node, settings))
             raise ValueRefusedError(f"Unable to listen on this port: {_text(failure)}") from None
         finally:
             for listener in opened:
@@ -535,10 +533,7 @@ def _listen(node: Node, settings: Settings, assignment: Assignment | None = None
 
 
 def _listen_on_ports(
-    node: Node,
-    settings: Settings,
-    contexts: TlsContextSource,
-    passed: Sequence[SocketListener] = (),
+    node: Node, settings: Settings, passed: Sequence[SocketListener] = ()
 ) -> list[Listener]:
     """Listens on `port` and `tls-port`. Raises OSError after closing all listeners.
 
@@ -548,7 +543,7 @@ def _listen_on_ports(
     opened: list[Listener] = [*_listen_on_port(settings, settings.port, "port")]
     try:
         if encrypted := [*_listen_on_port(settings, settings.tls_port, "tls-port"), *passed]:
-            opened.append(_with_tls(node, encrypted, contexts))
+            opened.append(_with_tls(node, encrypted))
     except OSError:
         for listener in opened:
             listener.close()
@@ -556,10 +551,8 @@ def _listen_on_ports(
     return opened
 
 
-def _with_tls(
-    node: Node, listeners: list[SocketListener], contexts: TlsContextSource
-) -> TlsListener:
-    settings = node.settings
+def _with_tls(node: Node, listeners: list[SocketListener]) -> TlsListener:
+    settings, contexts = node.settings, node.tls_contexts
     return TlsListener(
         listeners,
         lambda channel: TlsConnection(channel, contexts.current(), settings.turn_bytes_max),

@@ -46,6 +46,9 @@ class CertificateDates:
             return "is not yet valid"
         return "has expired" if now_ms / 1000 > self.last_s else ""
 
+    def remaining_s(self, now_ms: int) -> float:
+        return self.last_s - now_ms / 1000
+
 
 def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
     """Loads the PEM files of certificate chain, key and authority.
@@ -77,16 +80,68 @@ def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
     return TlsContexts(*contexts)
 
 
-def read_dates(certificate: str) -> CertificateDates:
-    """Reads the first certificate of a PEM file, which `ssl` has accepted. Raises OSError.
+def read_dates(certificate: str, authority: str = "") -> CertificateDates:
+    """Reads the dates of the first certificate of a PEM file, which `ssl` has accepted.
 
     `ssl` does not show the dates of its own certificates. If none are found, there are no limits.
+
+    Args:
+        authority: the file of trusted certificates. With it, the result is the period in which
+            the certificate and all its issuers are valid. Issuers are found by name, and several
+            with one name count as renewals of each other.
+
+    Raises:
+        OSError: a file cannot be read.
     """
-    with contextlib.suppress(ValueError):
-        first = _CERTIFICATE.search(Path(certificate).read_bytes())
-        if found := first and _VALIDITY.search(base64.b64decode(first[1])):
-            return CertificateDates(*map(_unix_s, found.groups()))
-    return CertificateDates(-math.inf, math.inf)
+    chain = _read_certificates(certificate)
+    if not chain:
+        return CertificateDates(-math.inf, math.inf)
+    signed, dates = chain[0], chain[0].dates
+    trusted = _read_certificates(authority) if authority else []
+    for _ in range(len(chain) + len(trusted) if authority else 0):  # issuers can form a cycle
+        issuers = signed.issuers_among(trusted) or signed.issuers_among(chain)
+        if not issuers or signed.issuers_among([signed]):
+            break
+        signed = max(issuers, key=lambda issuer: issuer.dates.last_s)
+        first_s = min(issuer.dates.first_s for issuer in issuers)
+        dates = CertificateDates(
+            max(dates.first_s, first_s), min(dates.last_s, signed.dates.last_s)
+        )
+    return dates
+
+
+@frozen
+class _Certificate:
+    """In DER, the name of the issuer precedes the dates, and that of the subject follows them."""
+
+    up_to_issuer: bytes
+    dates: CertificateDates
+    subject: bytes
+
+    def issuers_among(self, others: list[_Certificate]) -> list[_Certificate]:
+        return [other for other in others if self.up_to_issuer.endswith(other.subject)]
+
+
+def _read_certificates(path: str) -> list[_Certificate]:
+    """Returns the certificates of a PEM file up to the first one that it cannot decode."""
+    certificates = []
+    with contextlib.suppress(ValueError, IndexError):
+        for text in _CERTIFICATE.findall(Path(path).read_bytes()):
+            der = base64.b64decode(text)
+            if not (found := _VALIDITY.search(der)):
+                break
+            dates = CertificateDates(*map(_unix_s, found.groups()))
+            subject = _first_element(der[found.end() :])
+            certificates.append(_Certificate(der[: found.start()], dates, subject))
+    return certificates
+
+
+def _first_element(der: bytes) -> bytes:
+    """Returns it with its tag and length (X.690, section 8.1.3)."""
+    if der[1] < 0x80:
+        return der[: 2 + der[1]]
+    start = 2 + der[1] - 0x80
+    return der[: start + int.from_bytes(der[2:start])]
 
 
 def _unix_s(time: bytes) -> float:

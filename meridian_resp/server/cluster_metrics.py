@@ -42,6 +42,12 @@ CLUSTER_ROWS: Final[tuple[MetricRow[ClusterReport], ...]] = (
         lambda report: len(report.troubles),
     ),
     _Row(
+        "meridian_cluster_certificate_remaining_seconds",
+        _GAUGE,
+        "Time until the certificate for other nodes or its authority expires; +Inf without TLS.",
+        lambda report: report.statistics.certificate_remaining_s,
+    ),
+    _Row(
         "meridian_metadata_term",
         _GAUGE,
         "Term of the metadata log's Raft group, if this node takes part in it.",

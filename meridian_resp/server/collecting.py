@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from meridian_resp.server.reactor import Reactor
     from meridian_resp.server.saving import Saving
     from meridian_resp.server.sessions import Sessions
+    from meridian_resp.server.tls_contexts import TlsContextSource
     from meridian_resp.server.turns import Turns
     from meridian_resp.session.cluster_port import ReplicationStatus
     from meridian_resp.session.primary_port import LinkStatus
@@ -67,6 +68,7 @@ class StatisticsSources:
     search: Search
     saving: Saving
     slow_log: SlowLog
+    tls_contexts: TlsContextSource
     link: LinkStatus | None
     serving: ClusterServing | None
 
@@ -80,6 +82,7 @@ def collect_statistics(
         indexes=node.search.count(),
         index_bytes=node.search.size_bytes,
         is_primary_link_down=node.link is not None and not node.link.is_up,
+        certificate_remaining_s=node.tls_contexts.remaining_s(),
     )
     return _with_replication(_with_disk(statistics, node.settings.dir), node, status)
 

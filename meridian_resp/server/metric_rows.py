@@ -107,6 +107,12 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
         lambda server: server.is_primary_link_down,
     ),
     _Server(
+        "meridian_tls_certificate_remaining_seconds",
+        _GAUGE,
+        "Time until the certificate for clients expires; +Inf without tls-port.",
+        lambda server: server.certificate_remaining_s,
+    ),
+    _Server(
         "meridian_clients_max",
         _GAUGE,
         "Maximum number of client connections: maxclients, or less for lack of open files.",

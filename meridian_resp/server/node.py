@@ -60,6 +60,7 @@ from meridian_resp.server.replaying import Replaying
 from meridian_resp.server.saving import Saving
 from meridian_resp.server.script_calls import ScriptCalls
 from meridian_resp.server.sessions import Sessions
+from meridian_resp.server.tls_contexts import TlsContextSource
 from meridian_resp.server.turns import Turns
 from meridian_resp.server.user_changes import follow_users
 from meridian_resp.server.value_loading import ValueLoading
@@ -120,6 +121,9 @@ class Node:
 
     Args:
         cluster: None on a node without a cluster.
+
+    Raises:
+        OSError: the files for `tls-port` are missing or invalid.
     """
 
     def __init__(
@@ -143,6 +147,7 @@ class Node:
         self.conditions = Conditions(keyspace, self.runnables.allowed)
         self.slow_log = SlowLog(settings.slowlog_log_slower_than_us, settings.slowlog_max_len)
         self.access_log = AccessLog(settings, io.monotonic, io.wall_ms, client_line)
+        self.tls_contexts = TlsContextSource(settings, io.wall_ms)
         self.latency = LatencyMonitor(settings.latency_monitor_threshold_ms)
         #: A transaction or script is running; see `ServerPort`.
         self.is_in_transaction = False
@@ -668,6 +673,7 @@ class Node:
             search=self.search,
             saving=self.saving,
             slow_log=self.slow_log,
+            tls_contexts=self.tls_contexts,
             link=self.primary.status(),
             serving=self.serving,
         )

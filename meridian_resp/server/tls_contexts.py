@@ -1,6 +1,7 @@
 """Builds the TLS context for clients from the `tls-*` options, also after CONFIG SET."""
 
 import logging
+import math
 import os
 import ssl
 from collections.abc import Callable
@@ -54,6 +55,12 @@ class TlsContextSource:
         assert self._context is not None, "only used with tls-port"
         self._log_problem()
         return self._context
+
+    def remaining_s(self) -> float:
+        """Returns the time until the certificate in use expires; infinity without `tls-port`."""
+        if self._dates is None or not self._settings.tls_port:
+            return math.inf
+        return self._dates.remaining_s(self._wall_ms())
 
     def _reload(self) -> None:
         try:

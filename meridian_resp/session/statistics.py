@@ -5,6 +5,7 @@ on demand, so the hot path needs no metrics library. Counters begin at the start
 at the last CONFIG RESETSTAT.
 """
 
+import math
 from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -136,6 +137,7 @@ class ServerStatistics:
             read, and the last error.
         slow_commands: number of commands recorded by SLOWLOG.
         is_primary_link_down: this server is a replica, and does not follow its primary now.
+        certificate_remaining_s: time until `tls-cert-file` expires; infinite without `tls-port`.
         replicas_stale: how often a follower of this node got out of sync.
         partitions_led, partitions_without_leader, partitions_under_replicated: as far as this node
             knows; 0 without a cluster.
@@ -201,6 +203,7 @@ class ServerStatistics:
     last_read_failure: str = ""
     slow_commands: int = 0
     is_primary_link_down: bool = False
+    certificate_remaining_s: float = math.inf
     replicas_stale: int = 0
     replicas_repaired: int = 0
     partitions_compared: int = 0

@@ -376,21 +376,23 @@ async def test_a_port_in_use_is_reported_before_anything_is_written(tmp_path: Pa
 
 
 @pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
+@pytest.mark.parametrize("days", [1, 3], ids=["certificate", "authority"])
 async def test_a_certificate_that_expires_is_reported_once(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, days: int
 ) -> None:
     class Io(SystemIo):
         def wall_ms(self) -> int:
             return int(now_s * 1000)
 
-    pem = Authority(tmp_path / "authority").sign("node")
-    now_s = read_dates(pem.certificate).last_s
+    pem = Authority(tmp_path / "authority").sign("node", days=days)
+    now_s = min(read_dates(path).last_s for path in (pem.certificate, pem.authority))
     options = evolve(options_for(tmp_path), tls=TlsFiles(pem.certificate, pem.key, pem.authority))
     async with running(options, io_type=Io) as node:
         await node.request(Form())
         assert not node.statistics().certificate_trouble
         now_s += 1
         assert "has expired" in node.statistics().certificate_trouble
+        assert node.statistics().certificate_remaining_s == -1
         await until(lambda: "has expired" in caplog.text)
         await node.request(SetSetting("later", "yes"))
     assert caplog.text.count("has expired") == 1

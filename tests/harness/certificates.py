@@ -29,16 +29,25 @@ class Credentials:
 
 
 class Authority:
-    """Signs certificates in a directory."""
+    """Signs certificates in a directory. Without a `parent`, its own one is self-signed."""
 
-    def __init__(self, directory: Path, *, has_key_usage: bool = True) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        has_key_usage: bool = True,
+        subject: str = "/CN=Test authority",
+        days: int = 2,
+        parent: Authority | None = None,
+    ) -> None:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True)
         self.certificate = directory / "authority.pem"
         self._key = directory / "authority.key"
         _openssl(
             "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
-            "-nodes", "-days", "2", "-subj", "/CN=Test authority",
+            "-nodes", "-days", str(days), "-subj", subject,
+            *(("-CA", parent.certificate, "-CAkey", parent._key) if parent else ()),
             *(("-addext", "keyUsage=keyCertSign") if has_key_usage else ()),
             "-keyout", self._key, "-out", self.certificate,
         )  # fmt: skip

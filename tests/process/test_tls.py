@@ -297,7 +297,8 @@ def test_a_node_warns_of_its_expired_certificate(tmp_path: Path, authority: Auth
     options = options_of(authority.sign("expired", days=-1))
     for_nodes = [word.replace("--tls-", "--cluster-tls-") for word in options]
     with running(tmp_path, "--cluster-enabled", "yes", *for_nodes) as server:
-        assert "expired.pem has expired, so other nodes" in "".join(server.log)
+        warning = f"expired.pem or its authority in {authority.certificate} has expired"
+        assert warning in "".join(server.log)
 
 
 def test_a_directory_of_authorities(tmp_path: Path, ours: Credentials) -> None:

@@ -136,3 +136,13 @@ groups:
         annotations:
           summary: "p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           runbook: docs/troubleshooting.md#meridianslowrequests
+
+      - alert: MeridianCertificateExpiring
+        expr: |
+          meridian_cluster_certificate_remaining_seconds < 14 * 86400
+          or meridian_tls_certificate_remaining_seconds < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
+          runbook: docs/troubleshooting.md#meridiancertificateexpiring

@@ -1,4 +1,5 @@
 import ssl
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,40 @@ def test_the_dates_are_those_of_the_first_certificate(authority: Authority, days
     times_s = dates.first_s - 1, dates.first_s, dates.last_s + 1
     problems = [dates.problem(int(time_s * 1000)) for time_s in times_s]
     assert problems == ["is not yet valid", "", "has expired"]
+
+
+@pytest.mark.parametrize("is_trusted", [False, True])
+@pytest.mark.parametrize("days", [(3, 5, 7), (5, 3, 7), (7, 5, 3)])
+def test_the_issuers_limit_the_dates(
+    tmp_path: Path, days: tuple[int, int, int], *, is_trusted: bool
+) -> None:
+    """The intermediate certificate is either trusted or part of the chain."""
+    long_name = f"/O={'o' * 64}/CN={'n' * 64}"  # its length takes two bytes
+    root = Authority(tmp_path / "root", subject=long_name, days=days[0])
+    middle = Authority(tmp_path / "middle", subject="/CN=middle", days=days[1], parent=root)
+    unrelated = Authority(tmp_path / "unrelated", subject="/CN=unrelated", days=1)
+    files = middle.sign("node", trusts=root, days=days[2])
+    append(files.authority, unrelated)
+    append(files.authority if is_trusted else files.certificate, middle)
+    dates = read_dates(files.certificate, files.authority)
+    assert dates.last_s - dates.first_s == pytest.approx(3 * 86_400, abs=600)
+    verify = [str(OPENSSL), "verify", "-CAfile", files.authority, "-untrusted", files.certificate]
+    for late_s in (-1, 1):
+        at = ["-attime", str(int(dates.last_s + late_s)), files.certificate]
+        verdict = subprocess.run([*verify, *at], check=False, capture_output=True)
+        assert (verdict.returncode == 0) == (late_s < 0)
+
+
+def test_a_renewed_authority_replaces_the_old_one(tmp_path: Path) -> None:
+    files = Authority(tmp_path / "old", days=1).sign("node", days=7)
+    append(files.authority, Authority(tmp_path / "new", days=5))
+    dates = read_dates(files.certificate, files.authority)
+    assert dates.last_s - dates.first_s == pytest.approx(5 * 86_400, abs=600)
+
+
+def append(path: str, authority: Authority) -> None:
+    with open(path, "a") as file:
+        file.write(authority.certificate.read_text())
 
 
 def shake(client: TlsSession, server: TlsSession) -> None:

@@ -56,6 +56,7 @@ def test_the_first_connection_after_each_expiry_logs_a_warning(
         times_s.append(last_s + late_s)
         source.current()
         assert caplog.text.count("has expired") == warnings
+        assert source.remaining_s() == -late_s
 
 
 class Port:

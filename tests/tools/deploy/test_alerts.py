@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from compat_tests.ports import free_port
+from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
 from tests.harness.cluster_processes import wait_until
 from tests.harness.monitored_nodes import MonitoredNode, cluster_node, monitored_cluster
 from tests.tidy.sources import ROOT
@@ -243,6 +245,24 @@ def test_replica_that_its_primary_refuses(server: MonitoredNode, tmp_path: Path)
         follow_runbook("PrimaryLinkDown", replica)
         replica.call("CONFIG", "SET", "masterauth", "")
         expect([replica])
+
+
+@pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
+@pytest.mark.parametrize("prefix", ["--tls", "--cluster-tls"])
+def test_certificate_that_expires_soon(tmp_path: Path, prefix: str) -> None:
+    authority = Authority(tmp_path / "authority", days=90)
+    files = authority.sign("node", days=13)
+    options = [
+        f"{prefix}-cert-file", files.certificate, f"{prefix}-key-file", files.key,
+        f"{prefix}-ca-cert-file", files.authority,
+        *(("--tls-port", str(free_port())) if prefix == "--tls" else ()),
+    ]  # fmt: skip
+    with closing(cluster_node(tmp_path, "node", *options)) as node:
+        form_cluster({node.address: node.gossip_port})
+        authority.sign("node", days=15)
+        expect([node], "CertificateExpiring")
+        follow_runbook("CertificateExpiring", node, node)
+        expect([node])
 
 
 @pytest.mark.extended
