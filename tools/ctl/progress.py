@@ -150,6 +150,8 @@ def wait_drained(
     while not (line := drain_line(cluster, node, is_self=is_self)).data["may_be_switched_off"]:
         status = cluster.status()
         if status.moves.items:
+            if all(move.waits_for for move in status.moves.items) and _needs_commit(cluster, node):
+                _automatic_plan(cluster)
             yield from bar.update(status)
         elif status.is_formed and _needed_copies(cluster, node):
             plan = _automatic_plan(cluster)
@@ -209,6 +211,13 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
         node in (*partition.voters, *partition.wanted, *partition.remote)
         for partition in partitions
     )
+
+
+def _needs_commit(cluster: Cluster, node: str) -> bool:
+    """Whether a node still votes after the committed moves, and no plan is automatic."""
+    if cluster.is_auto_rebalance():
+        return False
+    return any(node in it.wanted for it in cluster.map().partitions)
 
 
 def _automatic_plan(cluster: Cluster) -> Plan:

@@ -96,6 +96,25 @@ def test_drain_does_not_report_success_while_nothing_moves(capsys: Capture) -> N
     assert code == 1 and "No active member" in error
 
 
+@pytest.mark.parametrize(
+    ("node", "is_committed", "advice"),
+    [(D, False, "meridian-ctl commit"), (B, False, "meridian-ctl commit"), (B, True, "Start it")],
+)
+def test_moves_that_wait_for_a_dead_node_do_not_hide_the_need_for_a_commit(
+    node: NodeId, is_committed: bool, advice: str
+) -> None:
+    """A plan that only balances the other nodes is no reason to stop waiting."""
+    current = run(committed(JOINED), c.SetMemberState(node, MemberState.LEAVING))
+    if is_committed:
+        current = run(committed(current), c.AddMember(member(4)))
+    slept: list[float] = []
+    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
+    with cluster_server(fake_cluster(current, D)) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
+            list(wait_drained(Cluster(connection), node, pace))
+    assert bool(slept) == is_committed
+
+
 def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:
     moving = committed(DRAINING)
     cluster, moved = fake_cluster(moving), finish_moves(moving)
