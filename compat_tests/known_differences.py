@@ -941,6 +941,14 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "slots that a node leads.",
     ),
     KnownDifference(
+        "cluster-replica-list",
+        "the replicas in ROLE and INFO replication on a node of a cluster",
+        "the connected replicas of this master",
+        "the other connected voters of one of the node's partitions: the one that has the fewest",
+        "Each partition has its own replicas. Redisson passes `connected_slaves` to WAIT after "
+        "each change of a lock, so that many must exist for any key.",
+    ),
+    KnownDifference(
         "cluster-nodes",
         "CLUSTER NODES, SLOTS, SHARDS, INFO, MYID, MYSHARDID, LINKS",
         "ids of 40 random digits; an empty address until another node reports it; MYSHARDID since "

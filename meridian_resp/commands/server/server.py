@@ -81,12 +81,12 @@ def role(context: Context, arguments: list[bytes]) -> Reply:
 
 
 def replicas_of(context: Context) -> list[ReplicaState]:
-    """Returns the Redis replicas. A cluster has none, and shows its connected nodes instead."""
+    """Returns the Redis replicas. A cluster has none, and shows other voters instead."""
     if context.server.cluster is not None:
         now_s = context.server.monotonic()
         return [
             ReplicaState(host, port, is_online=True, acknowledged_at_s=now_s)
-            for host, port in _connected_nodes(context)
+            for host, port in _other_voters(context)
         ]
     return [
         attrs.evolve(state, host=state.host or session.address.rpartition(":")[0].strip("[]"))
@@ -95,19 +95,27 @@ def replicas_of(context: Context) -> list[ReplicaState]:
     ]
 
 
-def _connected_nodes(context: Context) -> list[tuple[str, int]]:
-    """Returns the host and client port of each connected node of the cluster."""
+def _other_voters(context: Context) -> list[tuple[str, int]]:
+    """Returns host and client port of the connected voters of one of this node's partitions.
+
+    It is the partition with the fewest, because clients pass their number to WAIT for any key.
+    """
     cluster, status = context.server.cluster, context.server.replication()
     cluster_map = None if cluster is None else cluster.map()
     if cluster is None or cluster_map is None or status is None:
         return []
+    connected = set(status.connected)
+    groups = map(cluster_map.voters_of, cluster_map.partitions.values())
+    others = [connected.intersection(voters) for voters in groups if cluster.own_id in voters]
+    fewest = min(others, key=len, default=())
+    members = [cluster_map.members[node] for node in sorted(fewest)]
     session, ports = context.session, tls_ports(cluster)
     return [
         (
             host_for_client(context.settings, member.endpoint.host, session.local_address),
             ports.get(member.node, 0) if session.is_tls else member.client_port,
         )
-        for member in filter(None, map(cluster_map.members.get, status.connected))
+        for member in members
     ]
 
 

@@ -339,7 +339,36 @@ async def test_wait_counts_acknowledgements(servers: JoinedServers, autojump_clo
     servers.kill(1)
     assert await client.pipeline("WAIT 1 0", f"GET {A}") == [0, "2"]
     role = await servers.ask(2, "ROLE")
-    assert [int(port) for _, port, _ in role[2]] == [client_port(3), client_port(4)]
+    assert [int(port) for _, port, _ in role[2]] == [client_port(3)]
+
+
+async def connected_slaves(servers: JoinedServers, number: int) -> int:
+    text = await servers.ask(number, "INFO replication")
+    return int(text.partition("connected_slaves:")[2].split()[0])
+
+
+@pytest.mark.parametrize(("replicas", "followers"), [(1, 0), (2, 1), (3, 2)])
+async def test_wait_confirms_as_many_replicas_as_info_reports(
+    replicas: int, followers: int, autojump_clock: Clock
+) -> None:
+    """Redisson waits for that many after each change of a lock, and fails if WAIT returns 0."""
+    async with joined(4, replicas=replicas) as servers:
+        assert await connected_slaves(servers, 1) == followers
+        assert await servers.ask(1, f"SET {A} 1", f"WAIT {followers} 0") == followers
+
+
+async def test_info_counts_the_followers_of_the_partition_that_has_the_fewest(
+    autojump_clock: Clock,
+) -> None:
+    async with joined(4) as servers:
+        assert servers.map is not None
+        maps = Maps.starting_with(servers.map)
+        maps.move(1, map(node_id, (1, 2, 4)))
+        await follow(servers, maps)
+        assert await connected_slaves(servers, 1) == 2
+        servers.kill(4)
+        await trio.sleep(5)
+        assert await connected_slaves(servers, 1) == 1
 
 
 @pytest.mark.parametrize("node", [1, 4])
