@@ -113,6 +113,7 @@ class Job:
         is_removal, is_paused: see `Jobs.pause_removals`.
         applied: `log.applied` at the last call of `Jobs.refuse_stalled`.
         advanced_at: when that method last found a new commit, or that the job could run.
+        stall_error: set by that method for a removal; see `is_stalled`.
     """
 
     def __init__(
@@ -135,7 +136,7 @@ class Job:
         self.is_done = self.is_stale = self.is_removal = self.is_paused = False
         self.result: object = None
         self.failure: Exception | None = None
-        self.refusal = ""
+        self.refusal = self.stall_error = ""
         self.applied, self.advanced_at = -1, 0.0
         #: The log's last index at the start of each recent slice.
         self._entries: deque[int] = deque(maxlen=_UNCOMMITTED_SLICES_MAX)
@@ -190,6 +191,13 @@ class Job:
             keeps_full = 0 < self.log.full_index <= self.log.applied
             return keeps_full or self._entries[0] > self.log.applied
         return any(job.must_wait for job in self.lockers)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the commands that wait for this removal must fail with `stall_error`."""
+        if not self.stall_error or self.log is None:
+            return False
+        return self.applied == self.log.applied and self.must_wait
 
     def cancel(self) -> None:
         self._steps.close()
@@ -355,15 +363,18 @@ class Jobs[D]:
     def refuse_stalled(self, now: float, timeout_s: float, text: str) -> None:
         """Refuses the drafts that have waited this long without a commit. Call it regularly.
 
-        Removals keep waiting, because they do not belong to one command.
+        A removal does not belong to one command. It stays, and only becomes stalled.
         """
         for job in self.by_name.values():
-            if job.log is None or job.is_removal:
+            if job.log is None:
                 continue
-            if job.applied != job.log.applied or not job.must_wait:
-                job.applied, job.advanced_at = job.log.applied, now
+            if job.applied != job.log.applied or job.is_paused or not job.must_wait:
+                job.applied, job.advanced_at, job.stall_error = job.log.applied, now, ""
             elif now - job.advanced_at >= timeout_s:
-                job.refuse(text)
+                if job.is_removal:
+                    job.stall_error = text
+                else:
+                    job.refuse(text)
 
     def cancel(self, database: D) -> None:
         """Marks all jobs that use a database as stale."""

@@ -417,7 +417,7 @@ class Replicas:
             job.advanced_at += seconds
 
     def refuse_stalled_jobs(self, now: float, text: str) -> None:
-        """Fails the long writes that have waited too long for a commit."""
+        """Fails the commands whose jobs have waited too long for a commit."""
         settings = self._settings
         timeout_ms = max(settings.cluster_forward_timeout_ms, settings.quorum_timeout_ms)
         self._keyspace.jobs.refuse_stalled(now, timeout_ms / 1000, text)

@@ -446,9 +446,10 @@ class Dispatcher:
             isinstance(given, Restarted) and self._blocks_elsewhere(session, spec, arguments)
         ):
             raise MustWait
-        if level:
-            return self._at_level(session, runnable, arguments, level)
-        return self.call(session, runnable, arguments)
+        if session.loads and (job := session.loads[-1]) is not None and job.is_stalled:
+            return self._refuse(session, runnable, job.stall_error)
+        call = partial(self._at_level, level=level) if level else self.call
+        return call(session, runnable, arguments)
 
     def _blocks_elsewhere(
         self, session: Session, spec: CommandSpec, arguments: list[bytes]

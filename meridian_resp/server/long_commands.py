@@ -81,6 +81,12 @@ class Load:
     blocked: BlockedCommand | None = None
     _arguments: list[bytes] | None = None
 
+    @property
+    def must_wait(self) -> bool:
+        """Whether the job cannot go on. Only a blocked command outlasts a stalled job."""
+        job = self.job
+        return job is not None and job.must_wait and not (job.is_stalled and self.blocked is None)
+
     def is_needed(self) -> bool:
         """Returns whether the command that needs the data has yet to run.
 
@@ -225,10 +231,7 @@ class LongCommands:
         return self._has_slice() and not needs_turn
 
     def _has_slice(self) -> bool:
-        for _, work in self.slices:
-            if isinstance(work, Slices) or work.job is None or not work.job.must_wait:
-                return True
-        return False
+        return any(isinstance(work, Slices) or not work.must_wait for _, work in self.slices)
 
     def fail_tick(self, refusal: bytes) -> None:
         """Ends the commands in slices, which may have read changes that are now undone."""
@@ -319,8 +322,11 @@ class LongCommands:
         session, job = load.session, load.job
         if job is not None and not (job.is_done or session.is_gone):
             job.turns += 1
-            if job in advanced or job.must_wait:
+            if job in advanced or load.must_wait:
                 return True
+            if job.is_stalled:  # dispatch refuses the command
+                self._end_load(turns, load)
+                return False
             advanced.add(job)
         try:
             if not session.is_gone:

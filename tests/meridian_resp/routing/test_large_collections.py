@@ -368,6 +368,56 @@ async def test_a_long_write_fails_if_its_leader_stays_but_cannot_commit(
         assert await client.ask(command, f"LRANGE {NEW} 0 -1") == [*NAMES, "last"]
 
 
+@pytest.mark.parametrize("via", [1, 4])
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [f"ZADD {OLD} 1 last"],
+        [f"BZPOPMIN {OLD} 0"],
+        [f"EVAL return(redis.call('ZPOPMIN',KEYS[1])) 1 {OLD}"],
+        ["MULTI", f"SET {NEW} v", f"ZPOPMIN {OLD}", "EXEC"],
+    ],
+    ids=["command", "blocking", "script", "transaction"],
+)
+async def test_a_wait_for_a_removal_fails_if_the_leader_stays_but_cannot_commit(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, via: int, commands: list[str]
+) -> None:
+    async with joined(4, appendfsync=AppendFsync.ALWAYS) as servers:
+        await servers.ask(1, f"ZADD {OLD} 0 {' 0 '.join(NAMES)}")
+        client = servers.connect(via)
+        with monkeypatch.context() as patch:
+            patch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
+            started = trio.current_time()
+            servers.connect(1).send(f"ZREMRANGEBYRANK {OLD} 0 -3")
+            assert await client.take() == []
+            *_, refusal, pong = await client.pipeline(*commands, "PING")
+            assert "NOQUORUM" in refusal and pong == "PONG"
+            assert 5 < trio.current_time() - started < 7
+        for server in servers.running.values():
+            server.settings.appendfsync = AppendFsync.EVERYSEC
+        await trio.sleep(5)
+        assert await client.pipeline(f"EXISTS {NEW}", f"ZRANGE {OLD} 0 -1") == [0, NAMES[-2:]]
+
+
+async def test_a_blocked_client_outlasts_a_removal_that_cannot_commit(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with joined(appendfsync=AppendFsync.ALWAYS) as servers:
+        await servers.ask(1, f"ZADD {OLD} 0 {' 0 '.join(NAMES)}")
+        blocked, client = servers.connect(1), servers.connect(1)
+        blocked.send(f"BZPOPMIN {NEW} 0")
+        await blocked.take()
+        with monkeypatch.context() as patch:
+            patch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
+            await client.ask("MULTI", f"RENAME {OLD} {NEW}", f"ZPOPMIN {NEW} 98", "EXEC")
+            assert "NOQUORUM" in await client.ask(f"ZADD {NEW} 1 last")
+            await trio.sleep(10)
+            assert await blocked.take() == []
+        for server in servers.running.values():
+            server.settings.appendfsync = AppendFsync.EVERYSEC
+        assert await blocked.replies(1) == [[NEW, NAMES[-2], "0"]]
+
+
 async def test_a_long_write_waits_for_slow_followers_as_long_as_a_short_one(
     autojump_clock: MockClock,
 ) -> None:
