@@ -17,9 +17,17 @@ from typing import Final
 from attrs import frozen
 
 _READ_BYTES: Final = 1 << 16
-_CERTIFICATE: Final = re.compile(b"-----BEGIN CERTIFICATE-----(.*?)-----END", re.S)
+#: What OpenSSL reads as a certificate. Only a byte order mark may precede it on its line.
+_CERTIFICATE: Final = re.compile(
+    rb"^(?:\xef\xbb\xbf)?-----BEGIN (TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.S | re.M
+)
 #: The field `validity` in DER: the first sequence of two times.
 _VALIDITY: Final = re.compile(rb"\x30[\x1e\x20\x22]" + rb"(\x17\x0d\d{12}Z|\x18\x0f\d{14}Z)" * 2)
+#: The bytes before the key identifiers of subject and issuer (RFC 5280, section 4.2.1).
+_SUBJECT_KEY: Final = re.compile(rb"\x06\x03\x55\x1d\x0e\x04.(?=\x04)", re.S)
+_ISSUER_KEY: Final = re.compile(
+    rb"\x06\x03\x55\x1d\x23\x04(?:\x82.|\x81)?.\x30(?:\x82.|\x81)?.(?=\x80)", re.S
+)
 
 
 @frozen
@@ -87,8 +95,8 @@ def read_dates(certificate: str, authority: str = "") -> CertificateDates:
 
     Args:
         authority: the file of trusted certificates. With it, the result is the period in which
-            the certificate and all its issuers are valid. Issuers are found by name, and several
-            with one name count as renewals of each other.
+            the certificate and all its issuers are valid. If there are several chains of
+            issuers, any of them suffices. Signatures are not checked.
 
     Raises:
         OSError: a file cannot be read.
@@ -96,44 +104,75 @@ def read_dates(certificate: str, authority: str = "") -> CertificateDates:
     chain = _read_certificates(certificate)
     if not chain:
         return CertificateDates(-math.inf, math.inf)
-    signed, dates = chain[0], chain[0].dates
-    trusted = _read_certificates(authority) if authority else []
-    for _ in range(len(chain) + len(trusted) if authority else 0):  # issuers can form a cycle
-        issuers = signed.issuers_among(trusted) or signed.issuers_among(chain)
-        if not issuers or signed.issuers_among([signed]):
-            break
-        signed = max(issuers, key=lambda issuer: issuer.dates.last_s)
-        first_s = min(issuer.dates.first_s for issuer in issuers)
-        dates = CertificateDates(
-            max(dates.first_s, first_s), min(dates.last_s, signed.dates.last_s)
-        )
-    return dates
+    if not authority:
+        return chain[0].dates
+    return _dates_with_issuers(chain[0], _read_certificates(authority), chain[1:])
 
 
 @frozen
 class _Certificate:
-    """In DER, the name of the issuer precedes the dates, and that of the subject follows them."""
+    """In DER, the name of the issuer precedes the dates, and that of the subject follows them.
+
+    Attributes:
+        issuer_key, subject_key: the key identifiers, or empty.
+        has_trust_settings: it is a TRUSTED CERTIFICATE, which may need no issuer.
+    """
 
     up_to_issuer: bytes
     dates: CertificateDates
     subject: bytes
+    issuer_key: bytes
+    subject_key: bytes
+    has_trust_settings: bool
 
-    def issuers_among(self, others: list[_Certificate]) -> list[_Certificate]:
-        return [other for other in others if self.up_to_issuer.endswith(other.subject)]
+    def is_issued_by(self, other: _Certificate) -> bool:
+        """Prefers keys: authorities can share a name, and a name has several encodings."""
+        if self.issuer_key and other.subject_key:
+            return self.issuer_key == other.subject_key
+        return self.up_to_issuer.endswith(other.subject)
+
+
+def _dates_with_issuers(
+    signed: _Certificate, trusted: list[_Certificate], chain: list[_Certificate]
+) -> CertificateDates:
+    """Like OpenSSL, looks in the chain only if no trusted certificate is the issuer."""
+    issuers = [*filter(signed.is_issued_by, trusted)] or [*filter(signed.is_issued_by, chain)]
+    if not issuers or signed.is_issued_by(signed) or signed.has_trust_settings:
+        return signed.dates
+    # Issuers can form a cycle.
+    trusted, chain = ([it for it in some if it not in issuers] for some in (trusted, chain))
+    periods = [_dates_with_issuers(issuer, trusted, chain) for issuer in issuers]
+    return CertificateDates(
+        max(signed.dates.first_s, min(period.first_s for period in periods)),
+        min(signed.dates.last_s, max(period.last_s for period in periods)),
+    )
 
 
 def _read_certificates(path: str) -> list[_Certificate]:
     """Returns the certificates of a PEM file up to the first one that it cannot decode."""
     certificates = []
     with contextlib.suppress(ValueError, IndexError):
-        for text in _CERTIFICATE.findall(Path(path).read_bytes()):
+        for label, text in _CERTIFICATE.findall(Path(path).read_bytes()):
             der = base64.b64decode(text)
             if not (found := _VALIDITY.search(der)):
                 break
-            dates = CertificateDates(*map(_unix_s, found.groups()))
-            subject = _first_element(der[found.end() :])
-            certificates.append(_Certificate(der[: found.start()], dates, subject))
+            certificates.append(
+                _Certificate(
+                    up_to_issuer=der[: found.start()],
+                    dates=CertificateDates(*map(_unix_s, found.groups())),
+                    subject=_first_element(der[found.end() :]),
+                    issuer_key=_key_identifier(_ISSUER_KEY, der),
+                    subject_key=_key_identifier(_SUBJECT_KEY, der),
+                    has_trust_settings=label == b"TRUSTED ",
+                )
+            )
     return certificates
+
+
+def _key_identifier(prefix: re.Pattern[bytes], der: bytes) -> bytes:
+    """Returns it without its tag, which differs between subject and issuer."""
+    found = prefix.search(der)
+    return _first_element(der[found.end() :])[1:] if found else b""
 
 
 def _first_element(der: bytes) -> bytes:

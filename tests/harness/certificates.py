@@ -29,7 +29,12 @@ class Credentials:
 
 
 class Authority:
-    """Signs certificates in a directory. Without a `parent`, its own one is self-signed."""
+    """Signs certificates in a directory.
+
+    Args:
+        parent: signs its own certificate, which is otherwise self-signed.
+        renews: the authority whose key it uses.
+    """
 
     def __init__(
         self,
@@ -39,13 +44,15 @@ class Authority:
         subject: str = "/CN=Test authority",
         days: int = 2,
         parent: Authority | None = None,
+        renews: Authority | None = None,
     ) -> None:
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True)
         self.certificate = directory / "authority.pem"
         self._key = directory / "authority.key"
+        new_key = "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"
         _openssl(
-            "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
+            "req", "-x509", *(("-key", renews._key) if renews else new_key),
             "-nodes", "-days", str(days), "-subj", subject,
             *(("-CA", parent.certificate, "-CAkey", parent._key) if parent else ()),
             *(("-addext", "keyUsage=keyCertSign") if has_key_usage else ()),

@@ -1,12 +1,13 @@
 import ssl
 import subprocess
+import textwrap
 from pathlib import Path
 
 import pytest
 
 from cluster.transport.messages import ClaimsRequest, GroupMessages
 from cluster.transport.tls import TlsSession, load_tls, read_dates
-from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority
+from tests.harness.certificates import OPENSSL, WITHOUT_OPENSSL, Authority, Credentials
 from tests.harness.memory_peers import PeerGroup
 
 pytestmark = pytest.mark.skipif(OPENSSL is None, reason=WITHOUT_OPENSSL)
@@ -51,25 +52,81 @@ def test_the_issuers_limit_the_dates(
     files = middle.sign("node", trusts=root, days=days[2])
     append(files.authority, unrelated)
     append(files.authority if is_trusted else files.certificate, middle)
+    assert_valid_for(files, days=3)
+
+
+@pytest.mark.parametrize(
+    ("subject", "label"),
+    [("/CN=a", ""), ("/CN=A", ""), ("/CN=a", "TRUSTED "), ("/CN=a", "X509 ")],
+)
+def test_a_renewed_authority_replaces_the_old_one(
+    tmp_path: Path, subject: str, label: str
+) -> None:
+    """Names are equal even if they differ in case, or in their type of string."""
+    old = Authority(tmp_path / "old", subject="/CN=a", days=1)
+    new = Authority(tmp_path / "new", subject=subject, days=5, renews=old)
+    files = old.sign("node", days=7)
+    append(files.authority, new, label)
+    assert_valid_for(files, days=5)
+
+
+@pytest.mark.parametrize("days", [1, 9])
+def test_an_authority_with_the_same_name_and_another_key_is_ignored(
+    tmp_path: Path, days: int
+) -> None:
+    root = Authority(tmp_path / "root", days=9)
+    middle = Authority(tmp_path / "middle", subject="/CN=middle", days=5, parent=root)
+    files = middle.sign("node", trusts=root, days=7)
+    append(files.certificate, middle)
+    other = Authority(tmp_path / "other", subject="/CN=middle", days=days, parent=root)
+    append(files.authority, other)
+    assert_valid_for(files, days=5)
+
+
+def test_a_root_outlasts_the_former_root_that_has_signed_it_too(tmp_path: Path) -> None:
+    former = Authority(tmp_path / "former", subject="/CN=former", days=1)
+    root = Authority(tmp_path / "root", days=5)
+    files = root.sign("node", days=7)
+    append(files.authority, former)
+    append(files.authority, Authority(tmp_path / "crossed", days=9, parent=former, renews=root))
+    assert_valid_for(files, days=5)
+
+
+def test_authorities_may_sign_each_other(tmp_path: Path) -> None:
+    first, second = (Authority(tmp_path / it, subject=f"/CN={it}", days=5) for it in "ab")
+    files = first.sign("node", days=7)
+    append(
+        files.authority, Authority(tmp_path / "c", subject="/CN=a", parent=second, renews=first)
+    )
+    append(
+        files.authority, Authority(tmp_path / "d", subject="/CN=b", parent=first, renews=second)
+    )
+    assert_valid_for(files, days=5)
+
+
+def test_a_certificate_in_a_comment_is_ignored(tmp_path: Path) -> None:
+    authority = Authority(tmp_path, days=9)
+    old = Path(authority.sign("node", days=1).certificate).read_text()
+    files = authority.sign("node", days=5)
+    path = Path(files.certificate)
+    path.write_text(textwrap.indent(old, "# ") + path.read_text())
+    assert_valid_for(files, days=5)
+
+
+def append(path: str, authority: Authority, label: str = "") -> None:
+    with open(path, "a") as file:
+        file.write(authority.certificate.read_text().replace(" CERT", f" {label}CERT"))
+
+
+def assert_valid_for(files: Credentials, *, days: int) -> None:
+    """Also checks that OpenSSL rejects the certificate from the same second on."""
     dates = read_dates(files.certificate, files.authority)
-    assert dates.last_s - dates.first_s == pytest.approx(3 * 86_400, abs=600)
+    assert dates.last_s - dates.first_s == pytest.approx(days * 86_400, abs=600)
     verify = [str(OPENSSL), "verify", "-CAfile", files.authority, "-untrusted", files.certificate]
     for late_s in (-1, 1):
         at = ["-attime", str(int(dates.last_s + late_s)), files.certificate]
         verdict = subprocess.run([*verify, *at], check=False, capture_output=True)
         assert (verdict.returncode == 0) == (late_s < 0)
-
-
-def test_a_renewed_authority_replaces_the_old_one(tmp_path: Path) -> None:
-    files = Authority(tmp_path / "old", days=1).sign("node", days=7)
-    append(files.authority, Authority(tmp_path / "new", days=5))
-    dates = read_dates(files.certificate, files.authority)
-    assert dates.last_s - dates.first_s == pytest.approx(5 * 86_400, abs=600)
-
-
-def append(path: str, authority: Authority) -> None:
-    with open(path, "a") as file:
-        file.write(authority.certificate.read_text())
 
 
 def shake(client: TlsSession, server: TlsSession) -> None:
