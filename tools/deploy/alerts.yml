@@ -139,8 +139,10 @@ groups:
 
       - alert: MeridianCertificateExpiring
         expr: |
-          meridian_cluster_certificate_remaining_seconds < 14 * 86400
-          or meridian_tls_certificate_remaining_seconds < 14 * 86400
+          (
+            meridian_cluster_certificate_remaining_seconds < meridian_tls_certificate_remaining_seconds
+            or meridian_tls_certificate_remaining_seconds
+          ) < 14 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:

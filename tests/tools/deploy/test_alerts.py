@@ -265,6 +265,26 @@ def test_certificate_that_expires_soon(tmp_path: Path, prefix: str) -> None:
         expect([node])
 
 
+@pytest.mark.parametrize("left_s", [(60, 7200), (7200, 60), (60, 60)])
+def test_the_summary_is_about_the_certificate_that_expires_first(
+    tmp_path: Path, left_s: tuple[int, int]
+) -> None:
+    series = [
+        {
+            "series": f'meridian_{kind}_certificate_remaining_seconds{{instance="a"}}',
+            "values": f"{seconds}x20",
+        }
+        for kind, seconds in zip(("cluster", "tls"), left_s, strict=True)
+    ]
+    check = {"alertname": "MeridianCertificateExpiring", "eval_time": "20m", "exp_alerts": []}
+    test = {"interval": "1m", "input_series": series, "alert_rule_test": [check]}
+    path = tmp_path / "test.json"
+    path.write_text(json.dumps({"rule_files": [str(DEPLOY / "alerts.yml")], "tests": [test]}))
+    command = ["promtool", "test", "rules", str(path)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert re.findall("A certificate of a has (.*) left", done.stdout + done.stderr) == ["1m 0s"]
+
+
 @pytest.mark.extended
 def test_datacenter_that_is_down(tmp_path: Path) -> None:
     with (
