@@ -944,9 +944,10 @@ KNOWN_DIFFERENCES: tuple[KnownDifference, ...] = (
         "cluster-replica-list",
         "the replicas in ROLE and INFO replication on a node of a cluster",
         "the connected replicas of this master",
-        "the other connected voters of one of the node's partitions: the one that has the fewest",
+        "the other connected voters of one of the node's partitions: the one that has the fewest. "
+        "A node that votes in no partition lists none",
         "Each partition has its own replicas. Redisson passes `connected_slaves` to WAIT after "
-        "each change of a lock, so that many must exist for any key.",
+        "each change of a lock, so each partition of the node must have that many.",
     ),
     KnownDifference(
         "cluster-nodes",
