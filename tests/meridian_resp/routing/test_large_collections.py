@@ -418,6 +418,20 @@ async def test_a_blocked_client_outlasts_a_removal_that_cannot_commit(
         assert await blocked.replies(1) == [[NEW, NAMES[-2], "0"]]
 
 
+async def test_a_removal_that_waits_for_disk_space_is_not_taken_for_a_lost_quorum(
+    servers: JoinedServers, autojump_clock: Clock
+) -> None:
+    await servers.ask(1, f"ZADD {OLD} 0 {' 0 '.join(NAMES)}")
+    jobs, client = servers[1].node.keyspace.jobs, servers.connect(4)
+    jobs.pause_removals(True)
+    await servers.ask(1, f"ZREMRANGEBYRANK {OLD} 0 -3")
+    client.send(f"ZRANGE {OLD} 0 -1")
+    await trio.sleep(10)
+    assert await client.take() == []
+    jobs.pause_removals(False)
+    assert await client.replies(1) == [NAMES[-2:]]
+
+
 async def test_a_long_write_waits_for_slow_followers_as_long_as_a_short_one(
     autojump_clock: MockClock,
 ) -> None:
