@@ -13,8 +13,9 @@ An old copy also has an old map. So a restarted node asks the other members befo
   Without this check, a copy of a cluster's only voter could replace the running voter.
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
-* These timeouts do not expire while a member reports a newer map, or while voters have a leader
-  and all of those report an older map. They may run on copies from before this node joined.
+* These timeouts do not expire while a member reports a newer map, or while at least one voter
+  has a leader and all such voters report an older map. Those voters may run on copies from before
+  this node joined.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
@@ -63,7 +64,7 @@ class OldCopies:
         #: The highest epoch that a voter with a leader has reported.
         self._led_epoch = 0
         self._waited_s = 0.0
-        self._logged = ""
+        self._warning = ""
         self._is_confirmed = False
         self._is_former_address_vacant = False
         self._probing_s = 0.0
@@ -76,7 +77,7 @@ class OldCopies:
 
     def warnings(self) -> tuple[str, ...]:
         """Says why this node is still starting, if it has waited long for another map."""
-        return (self._logged,) if self._logged and self._state.is_unverified else ()
+        return (self._warning,) if self._warning and self._state.is_unverified else ()
 
     @property
     def may_vote(self) -> bool:
@@ -146,10 +147,10 @@ class OldCopies:
     def _keep_waiting(self, current: ClusterMap, node: NodeId, epoch: int) -> None:
         state = self._state
         self._remaining_s = max(self._remaining_s, state.options.confirm_s)
-        if self._waited_s >= _OTHER_MAP_AFTER_S and not self._logged and node in current.members:
+        if self._waited_s >= _OTHER_MAP_AFTER_S and not self._warning and node in current.members:
             member = current.members[node].label
-            self._logged = _OTHER_MAP.format(own=current.epoch, member=member, other=epoch)
-            state.outbox.log(logging.ERROR, self._logged)
+            self._warning = _OTHER_MAP.format(own=current.epoch, member=member, other=epoch)
+            state.outbox.log(logging.ERROR, self._warning)
 
     def note_vacant(self, endpoint: Endpoint) -> None:
         """Notes that no process with this node's id answers at an address."""

@@ -21,7 +21,8 @@ class ControlStatistics:
         reports: by member, as of the last `CollectReports`.
         counts: dropped packets and messages by reason.
         other_clusters: a warning for each other cluster that has recently contacted this node,
-            and for each node with another history of this cluster.
+            for each node with another history of this cluster, and one if this node serves no
+            keys because its map differs from a member's.
     """
 
     stage: str

@@ -170,13 +170,13 @@ def _read_certificates(path: str) -> list[_Certificate]:
 
 
 def _key_identifier(prefix: re.Pattern[bytes], der: bytes) -> bytes:
-    """Returns it without its tag, which differs between subject and issuer."""
+    """Returns the identifier without its tag, which differs between subject and issuer."""
     found = prefix.search(der)
     return _first_element(der[found.end() :])[1:] if found else b""
 
 
 def _first_element(der: bytes) -> bytes:
-    """Returns it with its tag and length (X.690, section 8.1.3)."""
+    """Returns the first element with its tag and length (X.690, section 8.1.3)."""
     if der[1] < 0x80:
         return der[: 2 + der[1]]
     start = 2 + der[1] - 0x80

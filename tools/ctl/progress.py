@@ -151,7 +151,7 @@ def wait_drained(
         status = cluster.status()
         if status.moves.items:
             if all(move.waits_for for move in status.moves.items) and _needs_commit(cluster, node):
-                _automatic_plan(cluster)
+                _automatic_plan(cluster)  # raises if the plan needs a commit
             yield from bar.update(status)
         elif status.is_formed and _needed_copies(cluster, node):
             plan = _automatic_plan(cluster)
@@ -214,7 +214,7 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
 
 
 def _needs_commit(cluster: Cluster, node: str) -> bool:
-    """Whether a node still votes after the committed moves, and no plan is automatic."""
+    """Whether `auto-rebalance` is off, and the node still votes after the committed moves."""
     if cluster.is_auto_rebalance():
         return False
     return any(node in it.wanted for it in cluster.map().partitions)

@@ -96,9 +96,10 @@ def replicas_of(context: Context) -> list[ReplicaState]:
 
 
 def _other_voters(context: Context) -> list[tuple[str, int]]:
-    """Returns host and client port of the connected voters of one of this node's partitions.
+    """Returns host and client port of the other connected voters of one partition.
 
-    It is the partition with the fewest, because clients pass their number to WAIT for any key.
+    Of this node's partitions, it takes the one with the fewest such voters, because clients pass
+    that count to WAIT for any key.
     """
     cluster, status = context.server.cluster, context.server.replication()
     cluster_map = None if cluster is None else cluster.map()
