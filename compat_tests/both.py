@@ -8,7 +8,7 @@ of known differences. A failure prints the protocol, the last commands and both 
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -39,6 +39,8 @@ class Pair:
 
     redis: Server
     meridian: Server
+    #: All nodes, if `meridian` is a node of a cluster.
+    nodes: Sequence[Server] = ()
 
 
 def shown(data: bytes) -> str:
@@ -96,9 +98,13 @@ class Both:
                 reply = client.do("HELLO", "3")
                 assert reply.startswith(b"%"), f"HELLO 3 was refused: {shown(reply)}"
 
-    def another(self, protocol: int | None = None) -> Both:
-        """Return a further pair of connections to the same servers; closed with this one."""
-        other = Both(self.pair, protocol or self.protocol)
+    def another(self, protocol: int | None = None, node: Server | None = None) -> Both:
+        """Returns a further pair of connections, which is closed with this one.
+
+        It connects to the same servers, or to `node` instead of this pair's Meridian.
+        """
+        pair = replace(self.pair, meridian=node or self.pair.meridian)
+        other = Both(pair, protocol or self.protocol)
         other._history, other._flushed_s = self._history, self._flushed_s
         self._others.append(other)
         return other

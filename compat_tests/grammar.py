@@ -11,6 +11,7 @@ here because it takes many times longer to generate a command than both servers 
 """
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -35,6 +36,8 @@ class Step:
     connection: int
     command: list[bytes]
     is_in_script: bool = False
+    #: The keys that the script declares.
+    script_keys: Sequence[bytes] = ()
 
 
 @dataclass(frozen=True)

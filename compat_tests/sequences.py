@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import closing
+from itertools import cycle, islice
 from typing import Any
 
 from compat_tests.both import Both, is_close, shown
@@ -10,6 +11,7 @@ from compat_tests.known_differences import reason_for
 from compat_tests.raw_client import Argument, RawClient, parse, split_elements
 
 DATABASES = 4
+TRANSACTION_ENDS = (b"EXEC", b"DISCARD", b"RESET")
 
 _SCRIPT = "return redis.pcall(unpack(ARGV))"
 _UNORDERED = frozenset(
@@ -155,7 +157,9 @@ def _are_references(command: Sequence[bytes], redis: bytes, meridian: bytes) -> 
 
 
 def request_of(step: Step) -> list[Argument]:
-    return ["EVAL", _SCRIPT, 0, *step.command] if step.is_in_script else [*step.command]
+    if not step.is_in_script:
+        return [*step.command]
+    return ["EVAL", _SCRIPT, len(step.script_keys), *step.script_keys, *step.command]
 
 
 class Runner:
@@ -163,7 +167,8 @@ class Runner:
 
     def __init__(self, both: Both) -> None:
         self._inspector = both
-        self._connections = [both.another() for _ in range(CONNECTIONS)]
+        nodes = cycle(both.pair.nodes or [both.pair.meridian])
+        self._connections = [both.another(node=node) for node in islice(nodes, CONNECTIONS)]
         self._queued: list[list[Sequence[bytes]]] = [[] for _ in range(CONNECTIONS)]
 
     def close(self) -> None:
@@ -221,8 +226,9 @@ class Runner:
 
     def compare_contents(self) -> None:
         """Compare keys, values, types and lifetimes of all databases."""
+        is_cluster = bool(self._inspector.pair.nodes)
         redis = contents(self._inspector.redis, _COUNTERS)
-        meridian = contents(self._inspector.meridian, _COUNTERS)
+        meridian = contents(self._inspector.meridian, _COUNTERS, is_cluster=is_cluster)
         assert redis.keys() == meridian.keys(), "the keys differ"
         tolerance_ms = self._inspector.clock_tolerance_ms
         for key, (value, kind, expiry) in redis.items():
@@ -245,14 +251,15 @@ READING: dict[bytes, tuple[Argument, ...]] = {
 
 
 def contents(
-    client: RawClient, ignored: Sequence[bytes] = ()
+    client: RawClient, ignored: Sequence[bytes] = (), *, is_cluster: bool = False
 ) -> dict[tuple[int, bytes], tuple[Any, Any, int]]:
     """Return value, type and expiry time in ms of every key, by database and name."""
     found: dict[tuple[int, bytes], tuple[Any, Any, int]] = {}
-    for database in range(DATABASES):
+    for database in range(1 if is_cluster else DATABASES):
         client.do("SELECT", database)
         keys = client.value("KEYS", "*")
-        assert len(keys) == client.value("DBSIZE"), f"DBSIZE of database {database} is wrong"
+        if not is_cluster:
+            assert len(keys) == client.value("DBSIZE"), f"DBSIZE of database {database} is wrong"
         kinds = [parse(reply) for reply in client.pipeline([["TYPE", key] for key in keys])]
         questions: list[list[Argument]] = []
         for key, kind in zip(keys, kinds, strict=True):
@@ -299,6 +306,8 @@ def check_sequence(both: Both, sequence: list[Step], seed: int) -> None:
     if not found:
         return
     for index in reversed(range(len(sequence))):
+        if both.pair.nodes and sequence[index].command[0] in TRANSACTION_ENDS:
+            continue  # the transaction would get keys of other slots
         shorter = sequence[:index] + sequence[index + 1 :]
         if again := difference(shorter):
             sequence, found = shorter, again

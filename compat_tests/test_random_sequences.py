@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from compat_tests.both import Both, Pair
+from compat_tests.cluster_sequences import for_cluster
+from compat_tests.clusters import running_cluster
 from compat_tests.command_names import BLOCKING, CLUSTER, COMMANDS, PUBSUB, SCRIPTING, SERVER
 from compat_tests.grammar import GROUPS, TEXT, Generator
 from compat_tests.ports import free_port
@@ -22,16 +24,18 @@ from compat_tests.servers import Server, redis_server
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 FUZZ_S = float(os.environ.get("FUZZ_SECONDS", "0"))
 
 
-def seeds() -> Iterator[int]:
+def seeds(groups: int = 1) -> Iterator[int]:
+    """Yields the seeds of a test, which gets the time of this many groups of commands."""
     if not FUZZ_S:
-        yield from range(6)
+        yield from range(6 * groups)
         return
     seed = int(os.environ.get("FUZZ_SEED") or time.time_ns() // 1000)
-    deadline = time.monotonic() + FUZZ_S / (2 * len(GROUPS))
+    deadline = time.monotonic() + groups * FUZZ_S / (2 * len(GROUPS))
     while time.monotonic() < deadline:
         yield seed
         seed += 1
@@ -79,3 +83,15 @@ def test_collections_on_disk_are_equal(on_disk: Pair, group: str) -> None:
     with closing(Both(on_disk, 2)) as both:
         for seed in seeds():
             check_sequence(both, Generator(f"{seed} {group} on disk").sequence(group), seed)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180 + FUZZ_S)
+def test_a_cluster_is_equal_through_any_node(redis_process: Server, tmp_path: Path) -> None:
+    """Each connection uses another node. There is one test, so that the cluster starts once."""
+    with running_cluster(tmp_path) as nodes:
+        for seed in seeds(groups=4):
+            group, protocol = GROUPS[seed % len(GROUPS)], 2 + seed // 2 % 2
+            with closing(Both(Pair(redis_process, nodes[seed % 3], nodes), protocol)) as both:
+                sequence = Generator(f"{seed} {group} in a cluster").sequence(group)
+                check_sequence(both, for_cluster(sequence, seed, both.redis), seed)

@@ -27,16 +27,12 @@ from compat_tests.applications import (
     test_search,
 )
 from compat_tests.both import wait_until
+from compat_tests.clusters import ask, running_cluster, wait_served
 from compat_tests.raw_client import DEADLINE_S, RawClient
-from compat_tests.servers import Server, is_redis_under_test, meridian_address, meridian_server
+from compat_tests.servers import Server
 
 pytestmark = [pytest.mark.filterwarnings("ignore"), pytest.mark.slow, pytest.mark.timeout(180)]
 
-#: A node that only stalls must keep its partitions, because an election can fail requests.
-OPTIONS = (
-    "--cluster-enabled", "yes", "--election-timeout", "4000", "--busy-reply-threshold", "5500",
-    "--quorum-timeout", "20000", "--cluster-forward-timeout", "30000",
-)  # fmt: skip
 JOBS: list[Callable[..., None]] = [
     test_caches.test_flask_session,
     test_client_side_caches.test_the_cache_of_redis_py,
@@ -61,44 +57,15 @@ JOBS: list[Callable[..., None]] = [
 ]
 
 
-def ask(node: Server, *command: Any) -> Any:
-    with closing(RawClient(node.address, timeout_s=DEADLINE_S)) as client:
-        return client.value(*command)
-
-
 def leader_port(node: Server) -> int:
     slot = ask(node, "CLUSTER", "KEYSLOT", "{app}")
     return next(row[2][1] for row in ask(node, "CLUSTER", "SLOTS") if row[0] <= slot <= row[1])
 
 
-def wait_served(node: Server, replicas: int) -> None:
-    """Waits until each partition has a leader, and this many replicas answer."""
-    command = "CONSISTENCY", replicas, "KEYS", "none"
-    wait_until(lambda: ask(node, "EXISTS", "none") == 0, DEADLINE_S, "the cluster")
-    wait_until(lambda: ask(node, *command) == [], DEADLINE_S, "the cluster")
-
-
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[list[Server]]:
-    if is_redis_under_test() or meridian_address() is not None:
-        pytest.skip("it must start nodes of Meridian")
-    started: list[Server] = []
-    try:
-        for name in "abc":
-            (tmp_path / name).mkdir()
-            started.append(meridian_server(tmp_path / name, *OPTIONS))
-            started[-1].spawn()
-        for node in started:
-            node.wait_ready()
-        for node in started[1:]:
-            gossip_port = node.command[node.command.index("--gossip-port") + 1]
-            ask(started[0], "CLUSTER", "MEET", "127.0.0.1", node.address.port, gossip_port)
-        for node in started:
-            wait_served(node, 3)
+    with running_cluster(tmp_path) as started:
         yield started
-    finally:
-        for node in started:
-            node.kill()
 
 
 def run_long_script(nodes: list[Server]) -> None:
