@@ -71,10 +71,13 @@ class ChangeFeed:
         """Holds the changes of this tick. Must be called before its writes are appended."""
         by_group = self._tracking.take_changes()
         for write in writes:
-            changes, group = by_group.get(write.group.number), write.group
+            changes, group = by_group.pop(write.group.number, None), write.group
             if changes is not None:
                 held = _HeldChanges(changes, self._publish)
                 self._replicas.core.wait(held, [(group, group.majority)])
+        # A flush that finds nothing to delete writes no entry, so it has no commit to wait for.
+        if flushes := [changes for changes in by_group.values() if changes.is_emptied]:
+            self._publish(flushes[0])
 
     def _publish(self, changes: Changes) -> None:
         own = self._connections.own

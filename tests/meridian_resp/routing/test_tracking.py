@@ -56,6 +56,20 @@ async def test_changes_are_reported_through_any_node(
 
 
 @pytest.mark.parametrize("number", [1, 4])
+@pytest.mark.parametrize("redirects", ["no", "yes"])
+async def test_a_flush_without_keys_invalidates_everything(
+    servers: JoinedServers, autojump_clock: Clock, number: int, redirects: str
+) -> None:
+    cache = await tracking(servers, number)
+    await servers.ask(number, f"CONFIG SET cluster-redirects {redirects}", "FLUSHALL")
+    await after(cache, 0.1)
+    for flush in ("FLUSHALL", "FLUSHDB"):
+        assert await servers.ask(number, flush) == "OK"
+        assert EVERYTHING in await after(cache, 0.1)
+    assert await after(cache, 2) == []
+
+
+@pytest.mark.parametrize("number", [1, 4])
 @pytest.mark.parametrize("options", ["NOLOOP", "NOLOOP BCAST"])
 async def test_noloop_hides_only_the_own_writes(
     servers: JoinedServers, autojump_clock: Clock, number: int, options: str
