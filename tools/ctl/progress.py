@@ -130,6 +130,8 @@ def wait_settled(cluster: Cluster, pace: Pace) -> Iterator[Line]:
         status = member_status(cluster, pace)
         if status.moves.items:
             yield from bar.update(status)
+            if bar.is_stalled and not cluster.is_auto_rebalance():
+                _automatic_plan(cluster)  # raises if the plan needs a commit
         elif _is_idle(plan := _automatic_plan(cluster)) and status.is_served:
             yield from note_lines(plan)
             yield Line("no more partitions to move", {"epoch": plan.epoch, "is_settled": True})
@@ -150,9 +152,9 @@ def wait_drained(
     while not (line := drain_line(cluster, node, is_self=is_self)).data["may_be_switched_off"]:
         status = cluster.status()
         if status.moves.items:
-            if all(move.waits_for for move in status.moves.items) and _needs_commit(cluster, node):
-                _automatic_plan(cluster)  # raises if the plan needs a commit
             yield from bar.update(status)
+            if bar.is_stalled and _needs_commit(cluster, node, status.moves):
+                _automatic_plan(cluster)  # raises if the plan needs a commit
         elif status.is_formed and _needed_copies(cluster, node):
             plan = _automatic_plan(cluster)
             if _is_idle(plan) and _needed_copies(cluster, node):
@@ -213,11 +215,18 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
     )
 
 
-def _needs_commit(cluster: Cluster, node: str) -> bool:
-    """Whether `auto-rebalance` is off, and the node still votes after the committed moves."""
+def _needs_commit(cluster: Cluster, node: str, moves: Moves) -> bool:
+    """Whether `auto-rebalance` is off, and the node keeps a copy after the committed moves.
+
+    The server does not say where remote copies move, so only partitions at rest count for them.
+    """
     if cluster.is_auto_rebalance():
         return False
-    return any(node in it.wanted for it in cluster.map().partitions)
+    moving = {move.partition for move in moves.items}
+    return any(
+        node in it.wanted or (node in it.remote and it.partition not in moving)
+        for it in cluster.map().partitions
+    )
 
 
 def _automatic_plan(cluster: Cluster) -> Plan:
@@ -260,6 +269,15 @@ class _Bar:
         self._progressed_at = pace.clock()
         self._is_explained = False
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the moves of the last update all wait for dead nodes, or make no progress."""
+        return self._is_slow or all(move.waits_for for move in self._moves.items)
+
+    @property
+    def _is_slow(self) -> bool:
+        return self._pace.clock() - self._progressed_at > self._pace.slow_s
+
     def update(self, status: Status) -> Iterator[Line]:
         moves, before, left = status.moves, self._moves, len(status.moves.items)
         if left != len(before.items) or moves.bytes_left < before.bytes_left:
@@ -280,8 +298,7 @@ class _Bar:
 
     def explain(self, status: Status) -> Iterator[Line]:
         """Yields the warnings of the cluster once, if nothing has progressed for a while."""
-        is_slow = self._pace.clock() - self._progressed_at > self._pace.slow_s
-        if is_slow and status.troubles and not self._is_explained:
+        if self._is_slow and status.troubles and not self._is_explained:
             self._is_explained, self._text = True, ""
             yield troubles_line(status)
 

@@ -13,9 +13,11 @@ from cluster.slots import SlotSet
 from cluster.versions import PROTOCOL_MAX
 from meridian_resp.commands.cluster.meridian_documents import troubles
 from tests.cluster.metadata.maps import finish_moves, first_map, member, node_id, run
+from tests.cluster.placement.test_keeping import settled
 from tests.harness.cluster_statistics import statistics_of
 from tests.harness.fake_cluster import FakeCluster, fake_cluster
 from tests.tools.ctl.cluster_server import cluster_server, ran
+from tests.tools.ctl.commands.test_datacenters import with_copies
 from tools.connection import Connection
 from tools.ctl.cluster import Cluster
 from tools.ctl.commands import changes
@@ -113,6 +115,47 @@ def test_moves_that_wait_for_a_dead_node_do_not_hide_the_need_for_a_commit(
         with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
             list(wait_drained(Cluster(connection), node, pace))
     assert bool(slept) == is_committed
+
+
+@pytest.mark.parametrize(("weight", "advice"), [(2.0, "meridian-ctl commit"), (1.0, "is dead")])
+def test_a_weight_needs_a_commit_while_moves_wait_for_a_dead_node(
+    weight: float, advice: str
+) -> None:
+    current = run(committed(JOINED), c.SetWeight(B, weight))
+    slept: list[float] = []
+    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
+    with cluster_server(fake_cluster(current, D)) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
+            list(wait_settled(Cluster(connection), pace))
+    assert bool(slept) == (weight == 1)
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+def test_a_node_with_remote_copies_needs_a_commit_while_moves_wait_for_a_dead_node(
+    datacenter: str, is_committed: bool
+) -> None:
+    """The status does not name the dead target of a remote copy, so that takes `slow_s`."""
+    spare, dead, later = (
+        replace(member(number, name), protocol_max=PROTOCOL_MAX)
+        for number, name in ((6, "dc2"), (7, datacenter), (8, "dc1"))
+    )
+    current = settled(with_copies(), c.AddMember(spare))
+    current = committed(run(current, c.AddMember(dead)))
+    current = run(current, c.SetMemberState(D, MemberState.DRAINING))
+    if is_committed:
+        current = run(committed(current), c.AddMember(later))
+    slept: list[float] = []
+    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
+    advice = "nothing has moved" if is_committed else "meridian-ctl commit"
+    with cluster_server(fake_cluster(current, dead.node)) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
+            list(wait_drained(Cluster(connection), D, pace))
+
+
+def test_commit_names_the_node_that_moves_wait_for(capsys: Capture) -> None:
+    _, lines, _ = ran(fake_cluster(committed(DRAINING), D), capsys, "commit", "1")
+    assert lines[-1].endswith("waiting for db3 to come back")
 
 
 def test_drain_waits_until_the_node_itself_confirms_that_it_is_empty() -> None:

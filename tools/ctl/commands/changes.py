@@ -245,8 +245,9 @@ def run_commit(options: argparse.Namespace) -> Iterator[Line]:
             wait_applied(cluster, document, Pace())
             yield from watch_moves(cluster, Pace())
             yield from note_lines(cluster.plan())
-        elif (moves := cluster.status().moves).items:
-            yield Line(next(moves_lines(moves, {}, 0)), {"moving": len(moves.items)})
+        elif (status := cluster.status()).moves.items:
+            summary = next(moves_lines(status.moves, labels(status.names), 0))
+            yield Line(summary, {"moving": len(status.moves.items)})
 
 
 def _commit(cluster: Cluster, epoch: int | None) -> tuple[Document, int]:
