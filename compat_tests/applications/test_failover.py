@@ -44,6 +44,7 @@ JOBS: list[Callable[..., None]] = [
     test_queues.test_apscheduler,
     test_queues.test_dramatiq,
     test_queues.test_huey,
+    test_queues.test_huey_with_acks,
     test_queues.test_celery,
     test_queues.test_walrus_consumer_groups,
     partial(test_rate_limiters.test_limits, strategy="MovingWindowRateLimiter"),

@@ -56,6 +56,22 @@ def test_huey(url: str, failover: Callable[[], None]) -> None:
     assert queue.read_schedule(later.task.eta) == [later.task]
 
 
+def test_huey_with_acks(url: str, failover: Callable[[], None]) -> None:
+    huey = pytest.importorskip("huey")
+    queue = huey.RedisHuey("{app}", url=url, acks=True, clean_name=False, read_timeout=0.05)
+
+    @queue.task()
+    def add(a: int, b: int) -> int:
+        return a + b
+
+    result = add(2, 3)
+    task = queue.dequeue()
+    failover()
+    assert queue.execute(task) == result.get() == 5
+    assert queue.ack(task)
+    assert queue.dequeue() is None
+
+
 def test_dramatiq(url: str, failover: Callable[[], None]) -> None:
     dramatiq = pytest.importorskip("dramatiq")
     brokers = pytest.importorskip("dramatiq.brokers.redis")
