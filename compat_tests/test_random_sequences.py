@@ -88,7 +88,7 @@ def test_collections_on_disk_are_equal(on_disk: Pair, group: str) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(180 + FUZZ_S)
 def test_a_cluster_is_equal_through_any_node(redis_process: Server, tmp_path: Path) -> None:
-    """Each connection uses another node. There is one test, so that the cluster starts once."""
+    """Each connection uses a different node. It is one test, so the cluster starts once."""
     with running_cluster(tmp_path) as nodes:
         for seed in seeds(groups=4):
             group, protocol = GROUPS[seed % len(GROUPS)], 2 + seed // 2 % 2
