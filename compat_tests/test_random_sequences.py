@@ -27,15 +27,19 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 FUZZ_S = float(os.environ.get("FUZZ_SECONDS", "0"))
+GROUPS_ON_DISK = ("hashes", "lists", "sets", "sorted_sets", "streams", "keys", "long_strings")
+CLUSTER_SHARES = 4
+#: Each group gets one share of the time per version of RESP, and one on disk.
+ALL_SHARES = 2 * len(GROUPS) + len(GROUPS_ON_DISK) + CLUSTER_SHARES
 
 
-def seeds(groups: int = 1) -> Iterator[int]:
-    """Yields the seeds of a test, which gets the time of this many groups of commands."""
+def seeds(shares: int = 1) -> Iterator[int]:
+    """Yields the seeds of a test that gets this many shares of the time."""
     if not FUZZ_S:
-        yield from range(6 * groups)
+        yield from range(6 * shares)
         return
     seed = int(os.environ.get("FUZZ_SEED") or time.time_ns() // 1000)
-    deadline = time.monotonic() + groups * FUZZ_S / (2 * len(GROUPS))
+    deadline = time.monotonic() + FUZZ_S * shares / ALL_SHARES
     while time.monotonic() < deadline:
         yield seed
         seed += 1
@@ -76,9 +80,7 @@ def on_disk(pair: Pair, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pa
             server.kill()
 
 
-@pytest.mark.parametrize(
-    "group", ["hashes", "lists", "sets", "sorted_sets", "streams", "keys", "long_strings"]
-)
+@pytest.mark.parametrize("group", GROUPS_ON_DISK)
 def test_collections_on_disk_are_equal(on_disk: Pair, group: str) -> None:
     with closing(Both(on_disk, 2)) as both:
         for seed in seeds():
@@ -90,7 +92,7 @@ def test_collections_on_disk_are_equal(on_disk: Pair, group: str) -> None:
 def test_a_cluster_is_equal_through_any_node(redis_process: Server, tmp_path: Path) -> None:
     """Each connection uses a different node. It is one test, so the cluster starts once."""
     with running_cluster(tmp_path) as nodes:
-        for seed in seeds(groups=4):
+        for seed in seeds(CLUSTER_SHARES):
             group, protocol = GROUPS[seed % len(GROUPS)], 2 + seed // 2 % 2
             with closing(Both(Pair(redis_process, nodes[seed % 3], nodes), protocol)) as both:
                 sequence = Generator(f"{seed} {group} in a cluster").sequence(group)
