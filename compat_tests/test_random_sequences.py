@@ -13,13 +13,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from compat_tests.both import Both, Pair
-from compat_tests.cluster_sequences import for_cluster
 from compat_tests.clusters import running_cluster
 from compat_tests.command_names import BLOCKING, CLUSTER, COMMANDS, PUBSUB, SCRIPTING, SERVER
 from compat_tests.grammar import GROUPS, TEXT, Generator
 from compat_tests.ports import free_port
 from compat_tests.raw_client import Address
-from compat_tests.sequences import check_sequence
+from compat_tests.sequences import check_sequence, for_cluster
 from compat_tests.servers import Server, redis_server
 
 if TYPE_CHECKING:
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 FUZZ_S = float(os.environ.get("FUZZ_SECONDS", "0"))
 GROUPS_ON_DISK = ("hashes", "lists", "sets", "sorted_sets", "streams", "keys", "long_strings")
 CLUSTER_SHARES = 4
-#: Each group gets one share of the time per version of RESP, and one on disk.
+#: A group gets one share of the time per version of RESP, and another if it runs on disk too.
 ALL_SHARES = 2 * len(GROUPS) + len(GROUPS_ON_DISK) + CLUSTER_SHARES
 
 
@@ -94,6 +93,7 @@ def test_a_cluster_is_equal_through_any_node(redis_process: Server, tmp_path: Pa
     with running_cluster(tmp_path) as nodes:
         for seed in seeds(CLUSTER_SHARES):
             group, protocol = GROUPS[seed % len(GROUPS)], 2 + seed // 2 % 2
-            with closing(Both(Pair(redis_process, nodes[seed % 3], nodes), protocol)) as both:
+            rotated = nodes[seed % 3 :] + nodes[: seed % 3]  # a pipeline uses the first node
+            with closing(Both(Pair(redis_process, rotated[0], rotated), protocol)) as both:
                 sequence = Generator(f"{seed} {group} in a cluster").sequence(group)
                 check_sequence(both, for_cluster(sequence, seed, both.redis), seed)
