@@ -218,7 +218,7 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
 def _needs_commit(cluster: Cluster, node: str, moves: Moves) -> bool:
     """Whether `auto-rebalance` is off, and the node keeps a copy after the committed moves.
 
-    The server does not say where remote copies move, so only partitions at rest count for them.
+    Remote copies of moving partitions are ignored, because the server does not report their move.
     """
     if cluster.is_auto_rebalance():
         return False
@@ -234,8 +234,8 @@ def _automatic_plan(cluster: Cluster) -> Plan:
     plan = cluster.plan()
     if not plan.is_empty and not cluster.is_auto_rebalance():
         raise Failure(
-            "the change was made, but auto-rebalance is off and nothing moves yet. Start the "
-            f"moves with: meridian-ctl commit {plan.epoch} --wait"
+            "the change was made, but auto-rebalance is off and the plan is not committed. Start "
+            f"the moves with: meridian-ctl commit {plan.epoch} --wait"
         )
     return plan
 

@@ -135,7 +135,7 @@ def test_a_weight_needs_a_commit_while_moves_wait_for_a_dead_node(
 def test_a_node_with_remote_copies_needs_a_commit_while_moves_wait_for_a_dead_node(
     datacenter: str, is_committed: bool
 ) -> None:
-    """The status does not name the dead target of a remote copy, so that takes `slow_s`."""
+    """The status omits the dead target of a remote copy, so a stall shows after `slow_s`."""
     spare, dead, later = (
         replace(member(number, name), protocol_max=PROTOCOL_MAX)
         for number, name in ((6, "dc2"), (7, datacenter), (8, "dc1"))
