@@ -83,7 +83,7 @@ class Load:
 
     @property
     def must_wait(self) -> bool:
-        """Whether this load waits for its job. Only a blocked command waits for a stalled one."""
+        """Whether this load waits for its job. Only a blocked command waits for a stalled job."""
         job = self.job
         return job is not None and job.must_wait and not (job.is_stalled and self.blocked is None)
 
