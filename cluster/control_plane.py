@@ -297,7 +297,7 @@ class ControlPlane:
             self._announcements.on_node_state(node, message)
             self._others.on_node_state(endpoint, message)
             self._recovery.on_node_state(node, event.start, message)
-            self._old_copies.on_node_state(node, endpoint, message)
+            self._old_copies.on_node_state(node, event.start, endpoint, message)
         elif isinstance(message, wire.ClusterRecovered):
             self._recovery.on_recovered(node, message.map)
         else:

@@ -13,9 +13,9 @@ An old copy also has an old map. So a restarted node asks the other members befo
   Without this check, a copy of a cluster's only voter could replace the running voter.
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
-* These timeouts do not expire while a member reports a newer map, or while at least one voter
-  has a leader and all such voters report an older map. Those voters may run on copies from before
-  this node joined.
+* These timeouts do not expire while a member reports a newer map. Nor do they while a voter with
+  a leader may run on a copy from before this node joined. That is the case if this node's map
+  lacks the voter's start, unless a voter with a recorded start and a leader has this node's epoch.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
@@ -61,7 +61,7 @@ class OldCopies:
         self._token = new_request_id(state.rng)
         #: Last log index of each member whose map is not newer.
         self._answered: dict[NodeId, int] = {}
-        #: The highest epoch that a voter with a leader has reported.
+        #: The highest epoch that a voter with a leader and a recorded start has reported.
         self._led_epoch = 0
         self._waited_s = 0.0
         self._warning = ""
@@ -123,7 +123,9 @@ class OldCopies:
         elif not state.is_unverified:
             self._stop_if_old(newer)
 
-    def on_node_state(self, node: NodeId, endpoint: Endpoint, reply: NodeStateReply) -> None:
+    def on_node_state(
+        self, node: NodeId, start: int, endpoint: Endpoint, reply: NodeStateReply
+    ) -> None:
         self.note_vacant(endpoint)
         state, current = self._state, self._state.map
         if not state.is_unverified or current is None:
@@ -131,7 +133,9 @@ class OldCopies:
         if (reply.token, reply.cluster) != (self._token, current.cluster):
             return
         has_leader = reply.leaderless_ms == 0
-        if has_leader:
+        # A node must restart to run on a copy. Without that, an older map is only lagging.
+        is_recorded = node in current.members and current.members[node].start == start
+        if has_leader and is_recorded:
             self._led_epoch = max(self._led_epoch, reply.epoch)
         if reply.epoch > current.epoch:
             self._keep_waiting(current, node, reply.epoch)
@@ -141,7 +145,8 @@ class OldCopies:
             is_waiting = any(map(self._is_awaited, state.log.status.voters))
             if not (self._is_confirmed or is_waiting or self._former_address()):
                 self._confirm()
-            if self._is_confirmed and has_leader and self._led_epoch < current.epoch:
+            may_be_restored = has_leader and not is_recorded and self._led_epoch < current.epoch
+            if self._is_confirmed and may_be_restored:
                 self._keep_waiting(current, node, reply.epoch)
 
     def _keep_waiting(self, current: ClusterMap, node: NodeId, epoch: int) -> None:

@@ -23,8 +23,12 @@ def _allow_two_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OneMapPerEpoch, "map_changed", lambda *_: None)
 
 
-def restore_without(world: CalmWorld, count: int, *, is_ahead: bool) -> list[SimulatedMachine]:
-    """Adds nodes, then runs the others on earlier copies. Returns the added ones, stopped."""
+def restore_without(world: CalmWorld, count: int, *, lead: int | None) -> list[SimulatedMachine]:
+    """Adds nodes, then runs the others on earlier copies. Returns the added ones, stopped.
+
+    Args:
+        lead: by how many epochs the restored map is ahead. With None, it stays behind.
+    """
     copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in world.machines]
     restart_all(world, world.machines)
     later = [world.world.add(world.options) for _ in range(count)]
@@ -36,7 +40,7 @@ def restore_without(world: CalmWorld, count: int, *, is_ahead: bool) -> list[Sim
     for machine in world.machines:
         world.world.start(machine)
     world.run(20.0)
-    while is_ahead and map_of(world.machines[0]).epoch <= epoch:
+    while lead is not None and map_of(world.machines[0]).epoch < epoch + lead:
         world.must(world.machines[0], SetSetting("after", str(world.network.now)))
     return later
 
@@ -51,13 +55,13 @@ def warnings(machines: list[SimulatedMachine]) -> list[str]:
     return [text for plane in planes for text in plane.statistics().other_clusters]
 
 
-@pytest.mark.parametrize("is_ahead", [False, True])
+@pytest.mark.parametrize("lead", [None, 0, 1])
 @pytest.mark.parametrize("count", [1, 2])
 def test_a_later_member_serves_nothing_beside_the_restored_cluster(
-    count: int, is_ahead: bool
+    count: int, lead: int | None
 ) -> None:
     world = formed()
-    later = restore_without(world, count, is_ahead=is_ahead)
+    later = restore_without(world, count, lead=lead)
     lines: list[str] = []
     world.network.print_line = lines.append
     for machine in later:
@@ -79,7 +83,7 @@ def test_a_later_member_serves_nothing_beside_the_restored_cluster(
 
 def test_the_restored_cluster_warns_of_later_members_that_have_their_own_majority() -> None:
     world = formed(2)
-    later = restore_without(world, 2, is_ahead=False)
+    later = restore_without(world, 2, lead=None)
     assert not warnings(world.machines)
     for machine in later:
         world.world.start(machine)
@@ -134,3 +138,22 @@ def test_a_leader_with_a_stalled_disk_does_not_warn_of_a_new_member() -> None:
     assert leader.state.log.is_leader and new.node in map_of(new).members
     assert new.node not in map_of(leader).members
     assert not warnings(world.machines)
+
+
+def test_a_node_that_reaches_only_stalled_voters_serves_after_the_timeout() -> None:
+    world = formed(7)
+    world.run(30.0)
+    (leader,) = [it for it in world.machines if it.state.log.is_leader]
+    stalled = next(it for it in world.machines if it.state.log.status.role == "follower")
+    restarted = next(it for it in world.machines if it.state.log.status.role == "map follower")
+    stop_saving(stalled)
+    world.must(leader, SetSetting("missed", "1"))
+    world.run(5.0)
+    assert map_of(stalled).epoch < map_of(restarted).epoch
+    for machine in world.machines:
+        if machine not in (stalled, restarted):
+            world.network.blocked.add((restarted.port.number, machine.port.number))
+            world.network.blocked.add((machine.port.number, restarted.port.number))
+    restart(world, restarted)
+    world.run_until(lambda: restarted.map is not None, within_s=20.0)
+    assert stalled.state.log.status.leader == leader.node
