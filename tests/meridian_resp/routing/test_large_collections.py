@@ -432,6 +432,24 @@ async def test_a_removal_that_waits_for_disk_space_is_not_taken_for_a_lost_quoru
     assert await client.replies(1) == [NAMES[-2:]]
 
 
+async def test_a_blocked_read_that_starts_again_fails_while_a_removal_cannot_commit(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader cannot tell a repeated request from a new one."""
+    async with joined(4, appendfsync=AppendFsync.ALWAYS) as servers:
+        await servers.ask(1, *[f"XADD {OLD} * name {name}" for name in NAMES])
+        blocked = servers.connect(4)
+        blocked.send(f"XREAD BLOCK 0 STREAMS {OLD} $")
+        await trio.sleep(1)
+        monkeypatch.setattr(sender, "note_sync", lambda state: None)  # no fsync ends
+        servers.connect(1).send(f"XTRIM {OLD} MAXLEN 2")
+        await trio.sleep(1)
+        assert await blocked.take() == []
+        servers.disconnect(1, 4)
+        (refusal,) = await blocked.replies(1)
+        assert "NOQUORUM" in refusal and "nothing was done" in refusal
+
+
 async def test_a_long_write_waits_for_slow_followers_as_long_as_a_short_one(
     autojump_clock: MockClock,
 ) -> None:
