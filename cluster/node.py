@@ -139,7 +139,7 @@ async def open_node(
         tls = dates = None
         if pem := options.tls:
             tls = load_tls(certificate=pem.certificate, key=pem.key, authority=pem.authority)
-            dates = read_dates(pem.certificate, pem.authority)
+            dates = read_dates(pem.certificate, pem.authority, now_ms=io.wall_ms())
         if files is None:
             files = await run_in_thread(cluster_files, options.data_directory)
         opened = await run_in_thread(

@@ -88,15 +88,15 @@ def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
     return TlsContexts(*contexts)
 
 
-def read_dates(certificate: str, authority: str = "") -> CertificateDates:
+def read_dates(certificate: str, authority: str = "", *, now_ms: int = 0) -> CertificateDates:
     """Reads the dates of the first certificate of a PEM file, which `ssl` has accepted.
 
     `ssl` does not show the dates of its own certificates. If none are found, there are no limits.
 
     Args:
         authority: the file of trusted certificates. With it, the result is the period in which
-            the certificate and all its issuers are valid. If there are several chains of
-            issuers, any of them suffices. Signatures are not checked.
+            the certificate and all its issuers are valid. Signatures are not checked.
+        now_ms: issuers that have expired by then no longer hide another chain.
 
     Raises:
         OSError: a file cannot be read.
@@ -106,7 +106,7 @@ def read_dates(certificate: str, authority: str = "") -> CertificateDates:
         return CertificateDates(-math.inf, math.inf)
     if not authority:
         return chain[0].dates
-    return _dates_with_issuers(chain[0], _read_certificates(authority), chain[1:])
+    return _dates_with_issuers(chain[0], _read_certificates(authority), chain[1:], now_ms / 1000)
 
 
 @frozen
@@ -133,7 +133,7 @@ class _Certificate:
 
 
 def _dates_with_issuers(
-    signed: _Certificate, trusted: list[_Certificate], chain: list[_Certificate]
+    signed: _Certificate, trusted: list[_Certificate], chain: list[_Certificate], now_s: float
 ) -> CertificateDates:
     """Like OpenSSL, looks in the chain only if no trusted certificate is the issuer."""
     issuers = [*filter(signed.is_issued_by, trusted)] or [*filter(signed.is_issued_by, chain)]
@@ -141,7 +141,12 @@ def _dates_with_issuers(
         return signed.dates
     # Issuers can form a cycle.
     trusted, chain = ([it for it in some if it not in issuers] for some in (trusted, chain))
-    periods = [_dates_with_issuers(issuer, trusted, chain) for issuer in issuers]
+    periods = []
+    for issuer in issuers:
+        periods.append(_dates_with_issuers(issuer, trusted, chain, now_s))
+        # OpenSSL takes the first issuer that has not expired, even if the rest of its chain has.
+        if issuer.dates.last_s > max(now_s, *(period.last_s for period in periods)):
+            break
     return CertificateDates(
         max(signed.dates.first_s, min(period.first_s for period in periods)),
         min(signed.dates.last_s, max(period.last_s for period in periods)),

@@ -92,6 +92,22 @@ def test_a_root_outlasts_the_former_root_that_has_signed_it_too(tmp_path: Path) 
     assert_valid_for(files, days=5)
 
 
+@pytest.mark.parametrize("is_trusted", [False, True])
+@pytest.mark.parametrize(("after_days", "days"), [(0, 1), (4, 5)])
+def test_the_first_issuer_decides_until_it_expires(
+    tmp_path: Path, is_trusted: bool, after_days: int, days: int
+) -> None:
+    former = Authority(tmp_path / "former", subject="/CN=former", days=1)
+    root = Authority(tmp_path / "root", days=5)
+    new = Authority(tmp_path / "new", subject="/CN=middle", days=9, parent=root)
+    old = Authority(tmp_path / "old", subject="/CN=middle", days=3, parent=former, renews=new)
+    files = new.sign("node", trusts=root, days=7)
+    append(files.authority, former)
+    for middle in (old, new):
+        append(files.authority if is_trusted else files.certificate, middle)
+    assert_valid_for(files, days=days, after_days=after_days)
+
+
 def test_authorities_may_sign_each_other(tmp_path: Path) -> None:
     first, second = (Authority(tmp_path / it, subject=f"/CN={it}", days=5) for it in "ab")
     files = first.sign("node", days=7)
@@ -118,9 +134,10 @@ def append(path: str, authority: Authority, label: str = "") -> None:
         file.write(authority.certificate.read_text().replace(" CERT", f" {label}CERT"))
 
 
-def assert_valid_for(files: Credentials, *, days: int) -> None:
+def assert_valid_for(files: Credentials, *, days: int, after_days: int = 0) -> None:
     """Also checks that OpenSSL rejects the certificate from the same second on."""
-    dates = read_dates(files.certificate, files.authority)
+    now_s = read_dates(files.certificate).first_s + after_days * 86_400
+    dates = read_dates(files.certificate, files.authority, now_ms=int(now_s * 1000))
     assert dates.last_s - dates.first_s == pytest.approx(days * 86_400, abs=600)
     verify = [str(OPENSSL), "verify", "-CAfile", files.authority, "-untrusted", files.certificate]
     for late_s in (-1, 1):
