@@ -109,7 +109,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_tls_certificate_remaining_seconds",
         _GAUGE,
-        "Time until the certificate for clients expires; +Inf without tls-port.",
+        "Time until tls-cert-file expires; +Inf without tls-port and tls-replication.",
         lambda server: server.certificate_remaining_s,
     ),
     _Server(

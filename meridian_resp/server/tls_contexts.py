@@ -5,6 +5,7 @@ import math
 import os
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from cluster.transport.tls import CertificateDates, read_dates
@@ -47,6 +48,9 @@ class TlsContextSource:
         self._logged_problem = ""
         if settings.tls_port:
             self._load()
+        elif self._shows_certificate:
+            with suppress(OSError):  # the link to the primary reports it, and tries again
+                self._load()
         for name in _OPTIONS:
             # As in Redis, setting the same path reads a renewed file.
             settings.on_set(name, self._reload)
@@ -57,16 +61,21 @@ class TlsContextSource:
         return self._context
 
     def remaining_s(self) -> float:
-        """Returns the time until the certificate in use expires; infinity without `tls-port`."""
-        if self._dates is None or not self._settings.tls_port:
+        """Returns the time until the certificate in use expires; infinity without one."""
+        if self._dates is None or not self._shows_certificate:
             return math.inf
         return self._dates.remaining_s(self._wall_ms())
+
+    @property
+    def _shows_certificate(self) -> bool:
+        settings = self._settings
+        return bool(settings.tls_port or (settings.tls_replication and settings.tls_cert_file))
 
     def _reload(self) -> None:
         try:
             if self._settings.tls_replication:
                 load_replica_context(self._settings)  # or only the next connection would fail
-            if self._settings.tls_port:
+            if self._shows_certificate:
                 self._load()
         except OSError as failure:
             logger.warning("The TLS configuration is not changed: %s", failure)
@@ -76,7 +85,7 @@ class TlsContextSource:
 
     def _load(self) -> None:
         """Some clients ignore wrong dates, so they are refused only in place of valid ones."""
-        context = load_context(self._settings)
+        context = load_context(self._settings) if self._settings.tls_port else self._context
         path = self._settings.located(self._settings.tls_cert_file)
         dates, now_ms = read_dates(path), self._wall_ms()
         problem = dates.problem(now_ms)
@@ -86,11 +95,13 @@ class TlsContextSource:
         self._log_problem()
 
     def _log_problem(self) -> None:
-        assert self._dates is not None, "only used with tls-port"
+        assert self._dates is not None, "only used with a certificate"
         problem = self._dates.problem(self._wall_ms())
         if problem and problem != self._logged_problem:
             path = self._settings.located(self._settings.tls_cert_file)
             text = "tls-cert-file %s %s, so clients that check it cannot connect"
+            if not self._settings.tls_port:
+                text = "tls-cert-file %s %s, so a primary that checks it refuses this replica"
             logger.warning(text, path, problem)
         self._logged_problem = problem
 

@@ -137,7 +137,7 @@ class ServerStatistics:
             read, and the last error.
         slow_commands: number of commands recorded by SLOWLOG.
         is_primary_link_down: this server is a replica, and does not follow its primary now.
-        certificate_remaining_s: time until `tls-cert-file` expires; infinite without `tls-port`.
+        certificate_remaining_s: time until `tls-cert-file` expires; infinite if it is not in use.
         replicas_stale: how often a follower of this node got out of sync.
         partitions_led, partitions_without_leader, partitions_under_replicated: as far as this node
             knows; 0 without a cluster.

@@ -1,5 +1,6 @@
 """The TLS layer on real sockets, step by step: it hides no data, and bounds its handshakes."""
 
+import math
 import select
 import socket
 import ssl
@@ -57,6 +58,27 @@ def test_the_first_connection_after_each_expiry_logs_a_warning(
         source.current()
         assert caplog.text.count("has expired") == warnings
         assert source.remaining_s() == -late_s
+
+
+def test_a_replica_without_tls_port_reports_its_certificate(
+    files: Credentials, caplog: pytest.LogCaptureFixture
+) -> None:
+    settings = Settings(
+        tls_replication=True, tls_cert_file=files.certificate, tls_key_file=files.key,
+        tls_ca_cert_file=files.authority,
+    )  # fmt: skip
+    now_ms = int(read_dates(files.certificate).last_s + 1) * 1000
+    source = TlsContextSource(settings, lambda: now_ms)
+    assert source.remaining_s() == -1 and "has expired, so a primary" in caplog.text
+    settings.change([(b"tls-replication", b"no")])
+    assert source.remaining_s() == math.inf
+    settings.change([(b"tls-replication", b"yes")])
+    assert source.remaining_s() == -1
+
+
+def test_a_replica_starts_although_its_certificate_is_missing() -> None:
+    settings = Settings(tls_replication=True, tls_cert_file="/missing/replica.pem")
+    assert TlsContextSource(settings, lambda: 0).remaining_s() == math.inf
 
 
 class Port:
