@@ -61,6 +61,7 @@ class PartitionState(Struct, frozen=True, kw_only=True):
     is_pinned: bool
     remote: Sequence[str] = ()
     remote_in_sync: Sequence[str] = ()
+    remote_wanted: Sequence[str] = ()
 
 
 class Datacenter(Struct, frozen=True, kw_only=True):
@@ -341,6 +342,7 @@ class Overview:
             is_pinned=partition.is_pinned,
             remote=remote,
             remote_in_sync=[n for n in remote if (partition.number, n) in self._lags],
+            remote_wanted=self._map.remote_of(partition.target),
         )
 
     def _move(self, partition: MapPartition, state: PartitionState, step: MoveState) -> Move:

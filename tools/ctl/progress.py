@@ -153,7 +153,7 @@ def wait_drained(
         status = cluster.status()
         if status.moves.items:
             yield from bar.update(status)
-            if bar.is_stalled and _needs_commit(cluster, node, status.moves):
+            if bar.is_stalled and _needs_commit(cluster, node):
                 _automatic_plan(cluster)  # raises if the plan needs a commit
         elif status.is_formed and _needed_copies(cluster, node):
             plan = _automatic_plan(cluster)
@@ -215,18 +215,11 @@ def _needed_copies(cluster: Cluster, node: str) -> int:
     )
 
 
-def _needs_commit(cluster: Cluster, node: str, moves: Moves) -> bool:
-    """Whether `auto-rebalance` is off, and the node keeps a copy after the committed moves.
-
-    Remote copies of moving partitions are ignored, because the server does not report their move.
-    """
+def _needs_commit(cluster: Cluster, node: str) -> bool:
+    """Whether `auto-rebalance` is off, and the node keeps a copy after the committed moves."""
     if cluster.is_auto_rebalance():
         return False
-    moving = {move.partition for move in moves.items}
-    return any(
-        node in it.wanted or (node in it.remote and it.partition not in moving)
-        for it in cluster.map().partitions
-    )
+    return any(node in (*it.wanted, *it.remote_wanted) for it in cluster.map().partitions)
 
 
 def _automatic_plan(cluster: Cluster) -> Plan:

@@ -153,6 +153,26 @@ def test_a_node_with_remote_copies_needs_a_commit_while_moves_wait_for_a_dead_no
             list(wait_drained(Cluster(connection), D, pace))
 
 
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_the_dead_target_of_remote_copies_needs_a_commit_to_leave(is_committed: bool) -> None:
+    """All its partitions are moving, and only the commit lets these moves end."""
+    dead, later = (
+        replace(member(number, name), protocol_max=PROTOCOL_MAX)
+        for number, name in ((6, "dc2"), (7, "dc1"))
+    )
+    current = committed(run(settled(with_copies()), c.AddMember(dead)))
+    current = run(current, c.StartMoves(tuple(current.partitions)))
+    current = run(current, c.SetMemberState(dead.node, MemberState.LEAVING))
+    if is_committed:
+        current = run(committed(current), c.AddMember(later))
+    slept: list[float] = []
+    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
+    advice = "nothing has moved" if is_committed else "meridian-ctl commit"
+    with cluster_server(fake_cluster(current, dead.node)) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
+            list(wait_drained(Cluster(connection), dead.node, pace))
+
+
 def test_commit_names_the_node_that_moves_wait_for(capsys: Capture) -> None:
     _, lines, _ = ran(fake_cluster(committed(DRAINING), D), capsys, "commit", "1")
     assert lines[-1].endswith("waiting for db3 to come back")
