@@ -44,9 +44,10 @@ _OLD_COPY = (
     "data directory. If other nodes were restored too, name all restored nodes in one command"
 )
 _OTHER_MAP = (
-    "This node serves no keys, because its map (epoch {own}) still differs from that of {member} "
+    "This node serves no keys, because its map (epoch {own}) may differ from that of {member} "
     "(epoch {other}). If data directories were restored from copies that were made before this "
-    'node joined, the cluster has two histories. See "Diverged histories" in docs/cluster.md'
+    "node joined, the cluster has two histories. Otherwise check the network and the disks "
+    'of the voters. See "Diverged histories" in docs/cluster.md'
 )
 _OTHER_MAP_AFTER_S = 30.0
 _NONCE_BYTES = 8

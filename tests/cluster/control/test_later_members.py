@@ -13,7 +13,7 @@ from tests.cluster.control.calm_world import (
     restore,
 )
 from tests.sim.cluster_checkers import LogsMatch, OneLeaderPerTerm, OneMapPerEpoch
-from tests.sim.cluster_world import SimulatedMachine
+from tests.sim.cluster_world import Process, SimulatedMachine
 
 
 @pytest.fixture(autouse=True)
@@ -157,3 +157,24 @@ def test_a_node_that_reaches_only_stalled_voters_serves_after_the_timeout() -> N
     restart(world, restarted)
     world.run_until(lambda: restarted.map is not None, within_s=20.0)
     assert stalled.state.log.status.leader == leader.node
+
+
+def test_a_node_that_waits_for_a_restarted_voter_points_to_the_disks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The voter is elected, but cannot record any start. Both maps are the same."""
+    world = formed(2)
+    other, voter = sorted(world.machines, key=lambda machine: machine.state.log.is_leader)
+    restart(world, other)
+    restart(world, voter)
+    save_next = world.world._save_next
+
+    def save_until_elected(machine: SimulatedMachine, process: Process) -> None:
+        if not machine.state.log.is_leader:
+            save_next(machine, process)
+
+    monkeypatch.setattr(world.world, "_save_next", save_until_elected)
+    world.run(45.0)
+    assert other.map is None and other.state.map == voter.state.map
+    (text,) = warnings([other])
+    assert "may differ" in text and "check the network and the disks" in text
