@@ -13,9 +13,10 @@ An old copy also has an old map. So a restarted node asks the other members befo
   Without this check, a copy of a cluster's only voter could replace the running voter.
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
-* These timeouts do not expire while a member reports a newer map. Nor do they while a voter with
-  a leader may run on a copy from before this node joined. That is the case if this node's map
-  lacks the voter's start, unless a voter with a recorded start and a leader has this node's epoch.
+* These timeouts do not expire while a member reports a newer map.
+* They also do not expire while a voter has a leader, but this node's map lacks that voter's start.
+  The voter may run on a copy from before this node joined. This rule ends once a voter with a
+  recorded start and a leader reports this node's epoch.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
