@@ -14,9 +14,9 @@ An old copy also has an old map. So a restarted node asks the other members befo
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
 * These timeouts do not expire while a member reports a newer map.
-* They also do not expire while a voter has a leader, but this node's map lacks that voter's start.
-  The voter may run on a copy from before this node joined. This rule ends once a voter with a
-  recorded start and a leader reports this node's epoch.
+* They also do not expire while voters report a leader, because these may run on copies from before
+  this node joined. This rule ends once such a voter reports this node's epoch, and this node's map
+  has that voter's start.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.
@@ -135,7 +135,7 @@ class OldCopies:
         if (reply.token, reply.cluster) != (self._token, current.cluster):
             return
         has_leader = reply.leaderless_ms == 0
-        # A node must restart to run on a copy. Without that, an older map is only lagging.
+        # A restored voter can reach the same epoch with another map, but it has a new start.
         is_recorded = node in current.members and current.members[node].start == start
         if has_leader and is_recorded:
             self._led_epoch = max(self._led_epoch, reply.epoch)
@@ -147,8 +147,7 @@ class OldCopies:
             is_waiting = any(map(self._is_awaited, state.log.status.voters))
             if not (self._is_confirmed or is_waiting or self._former_address()):
                 self._confirm()
-            may_be_restored = has_leader and not is_recorded and self._led_epoch < current.epoch
-            if self._is_confirmed and may_be_restored:
+            if self._is_confirmed and has_leader and self._led_epoch < current.epoch:
                 self._keep_waiting(current, node, reply.epoch)
 
     def _keep_waiting(self, current: ClusterMap, node: NodeId, epoch: int) -> None:

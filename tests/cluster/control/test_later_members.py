@@ -50,6 +50,12 @@ def stop_saving(machine: SimulatedMachine) -> None:
     machine.process.is_saving = True  # no write ends
 
 
+def cut_off(world: CalmWorld, machine: SimulatedMachine, others: list[SimulatedMachine]) -> None:
+    for other in others:
+        ports = machine.port.number, other.port.number
+        world.network.blocked |= {ports, (ports[1], ports[0])}
+
+
 def warnings(machines: list[SimulatedMachine]) -> list[str]:
     planes = [machine.process.plane for machine in machines if machine.process]
     return [text for plane in planes for text in plane.statistics().other_clusters]
@@ -140,23 +146,32 @@ def test_a_leader_with_a_stalled_disk_does_not_warn_of_a_new_member() -> None:
     assert not warnings(world.machines)
 
 
-def test_a_node_that_reaches_only_stalled_voters_serves_after_the_timeout() -> None:
-    world = formed(7)
-    world.run(30.0)
-    (leader,) = [it for it in world.machines if it.state.log.is_leader]
-    stalled = next(it for it in world.machines if it.state.log.status.role == "follower")
-    restarted = next(it for it in world.machines if it.state.log.status.role == "map follower")
-    stop_saving(stalled)
-    world.must(leader, SetSetting("missed", "1"))
-    world.run(5.0)
-    assert map_of(stalled).epoch < map_of(restarted).epoch
-    for machine in world.machines:
-        if machine not in (stalled, restarted):
-            world.network.blocked.add((restarted.port.number, machine.port.number))
-            world.network.blocked.add((machine.port.number, restarted.port.number))
-    restart(world, restarted)
-    world.run_until(lambda: restarted.map is not None, within_s=20.0)
-    assert stalled.state.log.status.leader == leader.node
+def test_a_later_member_serves_nothing_beside_an_intact_voter_of_the_restored_cluster() -> None:
+    """That voter has never restarted, so the later member knows its start."""
+    world = formed()
+    intact = next(it for it in world.machines if it.state.log.status.role == "follower")
+    restored = [it for it in world.machines if it is not intact]
+    copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in restored]
+    stop_saving(intact)
+    later = world.world.add(world.options)
+    world.ask(later, Meet((world.machines[0].port.endpoint,)))
+    world.run(25.0)
+    world.world.crash(later, "kept")
+    for machine, copy in zip(restored, copies, strict=True):
+        world.world.crash(machine, "kept")
+        machine.disk = copy
+    cut_off(world, intact, restored)
+    for machine in restored:
+        world.world.start(machine)
+    world.run(20.0)
+    world.network.blocked.clear()
+    world.run(10.0)
+    cut_off(world, later, restored)
+    world.world.start(later)
+    world.run(45.0)
+    assert later.map is None
+    (text,) = warnings([later])
+    assert "This node serves no keys" in text
 
 
 def test_a_node_that_waits_for_a_restarted_voter_points_to_the_disks(
