@@ -8,6 +8,7 @@ The same holds for the order of Trio's tasks and for the salts of the storage en
 import gc
 import os
 import secrets
+from collections.abc import Generator
 from random import Random
 from typing import NoReturn
 
@@ -18,6 +19,11 @@ from hypothesis.internal.conjecture import providers
 
 from meridian_resp.server import faults
 from tests.harness.effort import effort
+from tools.bench.accounting import resident_bytes
+
+#: Garbage is collected after a test if the process has grown by this much.
+GROWTH_MAX_BYTES = 200 << 20
+_RESIDENT_BYTES = pytest.StashKey[int]()
 
 # No deadline: two processes share two cores, so one slow example says nothing about the code.
 settings.register_profile(
@@ -64,6 +70,22 @@ def no_threads(monkeypatch: pytest.MonkeyPatch) -> None:
 def pytest_collection_finish() -> None:
     """Keeps the garbage collector from visiting ten thousand test items again and again."""
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Frees the simulated servers of finished tests.
+
+    They are reference cycles with few objects but large disks. Python's collector counts only
+    objects, so it would let them grow to several gigabytes.
+    """
+    result = yield
+    stash = item.session.stash
+    resident = resident_bytes(os.getpid())
+    if resident > stash.setdefault(_RESIDENT_BYTES, resident) + GROWTH_MAX_BYTES:
+        gc.collect()
+        stash[_RESIDENT_BYTES] = resident_bytes(os.getpid())
+    return result
 
 
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> None:

@@ -80,14 +80,11 @@ class Inode:
     def sync(self) -> None:
         """Make dirty pages durable; pages lost by a failed sync stay lost."""
         size = len(self.content)
-        if self.lost:
-            self.durable = bytearray(self.durable[:size].ljust(size, b"\x00"))
-            for page in self.dirty - self.lost:
-                start = page * PAGE_BYTES
-                fresh = self.page(self.content, page)
-                self.durable[start : start + len(fresh)] = fresh
-        else:
-            self.durable = bytearray(self.content)
+        del self.durable[size:]
+        self.durable.extend(bytes(size - len(self.durable)))
+        for page in self.dirty:
+            start = page * PAGE_BYTES
+            self.durable[start : start + PAGE_BYTES] = self.page(self.content, page)
         self.dirty.clear()
 
     def lose(self) -> None:
