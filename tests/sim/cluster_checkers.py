@@ -7,9 +7,9 @@ from attrs import frozen
 from cluster.encoding import decode
 from cluster.identity import ClusterId, NodeId
 from cluster.journal.records import Record
-from cluster.metadata.records import SavedEntries
+from cluster.metadata.records import SavedEntries, SavedSnapshot
 from cluster.metadata.values import ClusterMap
-from cluster.raft import Entry
+from cluster.raft import Entry, Snapshot
 
 
 class Violation(AssertionError):
@@ -98,9 +98,19 @@ class LogsMatch:
                 raise Violation(f"{node} has another entry before {entry.index}")
             terms[entry.index] = entry.term
 
+    def saved_snapshot(self, node: NodeId, cluster: ClusterId, snapshot: Snapshot) -> None:
+        """Records a snapshot, which replaces a log that lacks its last entry (Raft paper §7)."""
+        if self._terms.get((node, cluster), {}).get(snapshot.index) != snapshot.term:
+            self._terms[node, cluster] = {snapshot.index: snapshot.term}
+
     @property
     def entries(self) -> int:
         return len(self._entries)
+
+
+def read_snapshot(record: Record) -> tuple[ClusterId, Snapshot]:
+    saved = decode(record.payload, SavedSnapshot)
+    return saved.cluster, saved.snapshot
 
 
 def read_entries(record: Record) -> tuple[ClusterId, tuple[Entry, ...]]:

@@ -39,6 +39,7 @@ from tests.sim.cluster_checkers import (
     Seen,
     Violation,
     read_entries,
+    read_snapshot,
 )
 from tests.sim.cluster_network import Network, Port
 
@@ -420,10 +421,10 @@ class World:
                 raise Violation(f"{plane.state.own_id} refused {count} messages: {reason}")
 
     def _watch_log(self, node: NodeId, save: Write) -> None:
-        if any(record.kind is RecordKind.RAFT_SNAPSHOT for record in save.records):
-            return  # entries behind a snapshot were seen when they were first written
         for record in save.records:
-            if record.kind is RecordKind.RAFT_ENTRIES:
+            if record.kind is RecordKind.RAFT_SNAPSHOT:
+                self.logs_match.saved_snapshot(node, *read_snapshot(record))
+            elif record.kind is RecordKind.RAFT_ENTRIES:
                 cluster, entries = read_entries(record)
                 self.logs_match.saved(node, cluster, entries)
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from cluster.identity import ClusterId, Endpoint, NodeId, new_id
 from cluster.metadata.initial_map import initial_map
 from cluster.metadata.values import ClusterMap, InitialCluster, MapMember
-from cluster.raft import Entry
+from cluster.raft import Entry, Snapshot
 from cluster.requests import Form
 from tests.harness.effort import effort
 from tests.sim import cluster_simulation
@@ -137,6 +137,17 @@ def test_logs_that_do_not_match_are_noticed() -> None:
     checker.saved(NODE, CLUSTER, [Entry(2, 1, b"a"), Entry(3, 4, b"b")])
     with pytest.raises(Violation, match="before 3"):
         checker.saved(OTHER, CLUSTER, [Entry(2, 2, b"x"), Entry(3, 4, b"b")])
+
+
+def test_a_snapshot_replaces_the_entries_that_it_contradicts() -> None:
+    checker = LogsMatch()
+    checker.saved(NODE, CLUSTER, [Entry(2, 4, b"a"), Entry(3, 4, b"b")])
+    checker.saved(OTHER, CLUSTER, [Entry(2, 1, b"never committed")])
+    checker.saved_snapshot(OTHER, CLUSTER, Snapshot(2, 4))
+    checker.saved(OTHER, CLUSTER, [Entry(3, 4, b"b")])
+    checker.saved_snapshot(OTHER, CLUSTER, Snapshot(2, 3))
+    with pytest.raises(Violation, match="before 3"):
+        checker.saved(OTHER, CLUSTER, [Entry(3, 4, b"b")])
 
 
 def test_disagreement_in_the_end_is_noticed() -> None:
