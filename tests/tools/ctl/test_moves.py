@@ -130,6 +130,16 @@ def test_a_weight_needs_a_commit_while_moves_wait_for_a_dead_node(
     assert bool(slept) == (weight == 1)
 
 
+def drain_failure(current: ClusterMap, node: NodeId, *, dead: NodeId) -> str:
+    """Waits for the drain of `node` in a cluster that never changes, and returns the error."""
+    slept: list[float] = []
+    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
+    with cluster_server(fake_cluster(current, dead)) as server:
+        with Connection(server.address) as connection, pytest.raises(Failure) as failure:
+            list(wait_drained(Cluster(connection), node, pace))
+    return str(failure.value)
+
+
 @pytest.mark.parametrize("is_committed", [False, True])
 @pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
 def test_a_node_with_remote_copies_needs_a_commit_while_moves_wait_for_a_dead_node(
@@ -145,12 +155,8 @@ def test_a_node_with_remote_copies_needs_a_commit_while_moves_wait_for_a_dead_no
     current = run(current, c.SetMemberState(D, MemberState.DRAINING))
     if is_committed:
         current = run(committed(current), c.AddMember(later))
-    slept: list[float] = []
-    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
     advice = "nothing has moved" if is_committed else "meridian-ctl commit"
-    with cluster_server(fake_cluster(current, dead.node)) as server:
-        with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
-            list(wait_drained(Cluster(connection), D, pace))
+    assert advice in drain_failure(current, D, dead=dead.node)
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
@@ -165,12 +171,8 @@ def test_the_dead_target_of_remote_copies_needs_a_commit_to_leave(is_committed: 
     current = run(current, c.SetMemberState(dead.node, MemberState.LEAVING))
     if is_committed:
         current = run(committed(current), c.AddMember(later))
-    slept: list[float] = []
-    pace = Pace(interval_s=200, sleep=slept.append, clock=lambda: sum(slept))
     advice = "nothing has moved" if is_committed else "meridian-ctl commit"
-    with cluster_server(fake_cluster(current, dead.node)) as server:
-        with Connection(server.address) as connection, pytest.raises(Failure, match=advice):
-            list(wait_drained(Cluster(connection), dead.node, pace))
+    assert advice in drain_failure(current, dead.node, dead=dead.node)
 
 
 def test_commit_names_the_node_that_moves_wait_for(capsys: Capture) -> None:
