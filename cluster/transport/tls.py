@@ -89,14 +89,14 @@ def load_tls(*, certificate: str, key: str, authority: str) -> TlsContexts:
 
 
 def read_dates(certificate: str, authority: str = "", *, now_ms: int = 0) -> CertificateDates:
-    """Reads the dates of the first certificate of a PEM file, which `ssl` has accepted.
+    """Reads the dates of the first certificate of a PEM file.
 
     `ssl` does not show the dates of its own certificates. If none are found, there are no limits.
 
     Args:
         authority: the file of trusted certificates. With it, the result is the period in which
             the certificate and all its issuers are valid. Signatures are not checked.
-        now_ms: issuers that have expired by then no longer hide another chain.
+        now_ms: the current time. Like OpenSSL, this prefers the first issuer that is valid now.
 
     Raises:
         OSError: a file cannot be read.
@@ -144,8 +144,9 @@ def _dates_with_issuers(
     periods = []
     for issuer in issuers:
         periods.append(_dates_with_issuers(issuer, trusted, chain, now_s))
-        # OpenSSL takes the first issuer that has not expired, even if the rest of its chain has.
-        if issuer.dates.last_s > max(now_s, *(period.last_s for period in periods)):
+        # OpenSSL takes the first valid issuer, even if the rest of its chain has expired.
+        is_valid = issuer.dates.first_s <= now_s < issuer.dates.last_s
+        if is_valid and issuer.dates.last_s > max(period.last_s for period in periods):
             break
     return CertificateDates(
         max(signed.dates.first_s, min(period.first_s for period in periods)),

@@ -1,6 +1,7 @@
 import ssl
 import subprocess
 import textwrap
+import time
 from pathlib import Path
 
 import pytest
@@ -106,6 +107,27 @@ def test_the_first_issuer_decides_until_it_expires(
     for middle in (old, new):
         append(files.authority if is_trusted else files.certificate, middle)
     assert_valid_for(files, days=days, after_days=after_days)
+
+
+def test_an_issuer_that_is_not_yet_valid_does_not_hide_a_valid_one(tmp_path: Path) -> None:
+    root = Authority(tmp_path / "root", days=5)
+    old = Authority(tmp_path / "old", subject="/CN=middle", days=3, parent=root)
+    new = Authority(tmp_path / "new", subject="/CN=middle", days=9, parent=root, renews=old)
+    files = old.sign("node", trusts=root, days=7)
+    now_s = read_dates(files.certificate).first_s
+    # Older versions of `openssl req` cannot set the first date, so this edits the certificate.
+    first_s = read_dates(str(new.certificate)).first_s
+    dates = [time.strftime("%y%m%d%H%M%SZ", time.gmtime(it)) for it in (first_s, now_s + 86_400)]
+    encoded = ssl.PEM_cert_to_DER_cert(new.certificate.read_text())
+    edited = encoded.replace(dates[0].encode(), dates[1].encode())
+    assert edited != encoded
+    new.certificate.write_text(ssl.DER_cert_to_PEM_cert(edited))
+    for middle in (new, old):
+        append(files.authority, middle)
+    verify = [str(OPENSSL), "verify", "-CAfile", files.authority, files.certificate]
+    subprocess.run(verify, check=True, capture_output=True)
+    now_ms = int(now_s * 1000)
+    assert not read_dates(files.certificate, files.authority, now_ms=now_ms).problem(now_ms)
 
 
 def test_authorities_may_sign_each_other(tmp_path: Path) -> None:
