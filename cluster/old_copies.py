@@ -14,9 +14,9 @@ An old copy also has an old map. So a restarted node asks the other members befo
 * It starts to serve once the map has its new nonce. Two timeouts also end this wait: `confirm_s`
   if no member answers, and `leaderless_s` if the node already votes but no leader is elected.
 * These timeouts do not expire while a member reports a newer map.
-* They also do not expire while voters report a leader, because these may run on copies from before
-  this node joined. This rule ends once such a voter reports this node's epoch, and this node's map
-  has that voter's start.
+* They also do not expire while a voter reports a leader, because that voter may run on a copy from
+  before this node joined. This rule ends once a voter with a leader reports this node's epoch, and
+  this node's map records that voter's current start.
 
 An old copy is detected only if a start of the node was recorded in the map after the copy was
 made.

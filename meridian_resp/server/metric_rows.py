@@ -109,7 +109,7 @@ SERVER_ROWS: Final[tuple[MetricRow[ServerStatistics], ...]] = (
     _Server(
         "meridian_tls_certificate_remaining_seconds",
         _GAUGE,
-        "Time until tls-cert-file expires; +Inf without tls-port and tls-replication.",
+        "Time until tls-cert-file expires; +Inf if it is not in use.",
         lambda server: server.certificate_remaining_s,
     ),
     _Server(

@@ -48,7 +48,7 @@ class TlsContextSource:
         self._logged_problem = ""
         if settings.tls_port:
             self._load()
-        elif self._shows_certificate:
+        elif self._is_certificate_used:
             with suppress(OSError):  # the link to the primary reports it, and tries again
                 self._load()
         for name in _OPTIONS:
@@ -62,12 +62,12 @@ class TlsContextSource:
 
     def remaining_s(self) -> float:
         """Returns the time until the certificate in use expires; infinity without one."""
-        if self._dates is None or not self._shows_certificate:
+        if self._dates is None or not self._is_certificate_used:
             return math.inf
         return self._dates.remaining_s(self._wall_ms())
 
     @property
-    def _shows_certificate(self) -> bool:
+    def _is_certificate_used(self) -> bool:
         settings = self._settings
         return bool(settings.tls_port or (settings.tls_replication and settings.tls_cert_file))
 
@@ -75,7 +75,7 @@ class TlsContextSource:
         try:
             if self._settings.tls_replication:
                 load_replica_context(self._settings)  # or only the next connection would fail
-            if self._shows_certificate:
+            if self._is_certificate_used:
                 self._load()
         except OSError as failure:
             logger.warning("The TLS configuration is not changed: %s", failure)

@@ -23,11 +23,11 @@ def _allow_two_histories(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OneMapPerEpoch, "map_changed", lambda *_: None)
 
 
-def restore_without(world: CalmWorld, count: int, *, lead: int | None) -> list[SimulatedMachine]:
+def restore_without(world: CalmWorld, count: int, *, ahead: int | None) -> list[SimulatedMachine]:
     """Adds nodes, then runs the others on earlier copies. Returns the added ones, stopped.
 
     Args:
-        lead: by how many epochs the restored map is ahead. With None, it stays behind.
+        ahead: by how many epochs the restored map is ahead. With None, it stays behind.
     """
     copies = [machine.disk.crash_clone(machine.rng, "kept") for machine in world.machines]
     restart_all(world, world.machines)
@@ -40,7 +40,7 @@ def restore_without(world: CalmWorld, count: int, *, lead: int | None) -> list[S
     for machine in world.machines:
         world.world.start(machine)
     world.run(20.0)
-    while lead is not None and map_of(world.machines[0]).epoch < epoch + lead:
+    while ahead is not None and map_of(world.machines[0]).epoch < epoch + ahead:
         world.must(world.machines[0], SetSetting("after", str(world.network.now)))
     return later
 
@@ -61,13 +61,13 @@ def warnings(machines: list[SimulatedMachine]) -> list[str]:
     return [text for plane in planes for text in plane.statistics().other_clusters]
 
 
-@pytest.mark.parametrize("lead", [None, 0, 1])
+@pytest.mark.parametrize("ahead", [None, 0, 1])
 @pytest.mark.parametrize("count", [1, 2])
 def test_a_later_member_serves_nothing_beside_the_restored_cluster(
-    count: int, lead: int | None
+    count: int, ahead: int | None
 ) -> None:
     world = formed()
-    later = restore_without(world, count, lead=lead)
+    later = restore_without(world, count, ahead=ahead)
     lines: list[str] = []
     world.network.print_line = lines.append
     for machine in later:
@@ -89,7 +89,7 @@ def test_a_later_member_serves_nothing_beside_the_restored_cluster(
 
 def test_the_restored_cluster_warns_of_later_members_that_have_their_own_majority() -> None:
     world = formed(2)
-    later = restore_without(world, 2, lead=None)
+    later = restore_without(world, 2, ahead=None)
     assert not warnings(world.machines)
     for machine in later:
         world.world.start(machine)
