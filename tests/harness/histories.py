@@ -219,7 +219,8 @@ def may_have_effect(error: Error) -> bool:
     if code in ("CLOSED", "UNKNOWN") or error.endswith("may still take effect"):
         return True
     is_documented = code in ("CLUSTERDOWN", "MISCONF", "EXECABORT", "OOM")
-    assert is_documented or error.endswith("nothing was done"), f"unexpected error: {error}"
+    text = error.partition(" script: ")[0]  # an error in a script ends with the script's name
+    assert is_documented or text.endswith("nothing was done"), f"unexpected error: {error}"
     return False
 
 
