@@ -19,6 +19,7 @@ from cluster.metadata.partition_changes import is_changing_home
 from cluster.metadata.values import ClusterMap, MapPartition, leading_datacenter, voters_wanted
 from cluster.placement.planning import (
     awaited_nodes,
+    blocking_copies,
     crowded_partitions,
     new_voters,
     voting_datacenter,
@@ -350,6 +351,8 @@ class Overview:
         missing = new_voters(self._map, partition)
         if is_changing_home(self._map, partition):
             missing = []  # the new voters have remote copies
+        awaited = awaited_nodes(self._map, partition, self._live)
+        blocking = blocking_copies(self._map, partition, self._live)
         return Move(
             partition=partition.number,
             state=step,
@@ -358,7 +361,7 @@ class Overview:
             keys=state.keys,
             size_bytes=state.size_bytes,
             bytes_left=max(0, state.size_bytes * len(missing) - sent),
-            waits_for=awaited_nodes(self._map, partition, self._live),
+            waits_for=sorted({*awaited, *blocking}),
         )
 
     def _sentence(self, states: Sequence[PartitionState], predicate: str) -> str:

@@ -320,6 +320,19 @@ def awaited_nodes(
     return sorted(awaited)
 
 
+def blocking_copies(
+    current: ClusterMap, partition: MapPartition, live: Collection[NodeId]
+) -> list[NodeId]:
+    """Returns the nodes that are down and keep `copies_to_drop` from ending a move."""
+    replaced = set(current.remote_of(partition.placements)).difference(nodes_in(partition.target))
+    awaited: set[NodeId] = set()
+    for name, placed in partition.placements:
+        leaving, staying = replaced.intersection(placed), set(replicas_in(partition.target, name))
+        if leaving and (staying.isdisjoint(live) or not leaving.isdisjoint(live)):
+            awaited |= staying.difference(live)
+    return sorted(awaited)
+
+
 def replacement(current: ClusterMap, live: Collection[NodeId]) -> ReplaceMember | None:
     """Finds a node that has lost its disk: a live, empty member whose predecessor is dead."""
     for node in sorted(live):

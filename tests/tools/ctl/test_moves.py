@@ -145,7 +145,6 @@ def drain_failure(current: ClusterMap, node: NodeId, *, dead: NodeId) -> str:
 def test_a_node_with_remote_copies_needs_a_commit_while_moves_wait_for_a_dead_node(
     datacenter: str, is_committed: bool
 ) -> None:
-    """The status omits the dead target of a remote copy, so a stall shows after `slow_s`."""
     spare, dead, later = (
         replace(member(number, name), protocol_max=PROTOCOL_MAX)
         for number, name in ((6, "dc2"), (7, datacenter), (8, "dc1"))
@@ -173,6 +172,23 @@ def test_the_dead_target_of_remote_copies_needs_a_commit_to_leave(is_committed: 
         current = run(committed(current), c.AddMember(later))
     advice = "nothing has moved" if is_committed else "meridian-ctl commit"
     assert advice in drain_failure(current, dead.node, dead=dead.node)
+
+
+@pytest.mark.parametrize("is_started", [False, True])
+@pytest.mark.parametrize(("dead", "is_waiting"), [((6,), True), ((3,), False), ((3, 6), False)])
+def test_a_move_of_a_remote_copy_waits_for_its_dead_target(
+    dead: tuple[int, ...], is_waiting: bool, is_started: bool
+) -> None:
+    """If the old copy is down too, another copy in sync is enough to end the move."""
+    new = replace(member(6, "dc2"), protocol_max=PROTOCOL_MAX)
+    current = run(settled(with_copies()), c.AddMember(new))
+    current = committed(run(current, c.SetMemberState(D, MemberState.DRAINING)))
+    if is_started:
+        current = run(current, c.StartMoves(tuple(current.partitions)))
+    with cluster_server(fake_cluster(current, *map(node_id, dead))) as server:
+        with Connection(server.address) as connection:
+            moves = Cluster(connection).status().moves.items
+    assert {tuple(move.waits_for) for move in moves} == {(new.node,) if is_waiting else ()}
 
 
 def test_commit_names_the_node_that_moves_wait_for(capsys: Capture) -> None:
