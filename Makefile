@@ -116,6 +116,7 @@ simulate: $(STAMP) ## simulate clusters under faults, SEEDS=100 histories
 	$(BIN)/python -m tests.sim.replication.simulation --seeds $(SEEDS) --cancelled-moves
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS) --mixed
+	$(BIN)/python -m tests.sim.server_simulation --seeds $(SEEDS) --mixed --all-faults
 	$(BIN)/python -m tests.sim.command_simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.sim.command_simulation --seeds $(SEEDS) --cluster
 	$(BIN)/python -m tests.sim.search_simulation --count $(SEEDS)

@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from cluster.slots import slot_of
+from meridian_resp.errors import REPLICAS_DOWN_OR_FULL
 from tests.harness import collection_model as model
 from tests.harness.histories import PATIENCE_S, Command, Connection, Error, ask, may_have_effect
 
@@ -25,6 +26,8 @@ Connect = Callable[[int], AbstractAsyncContextManager[Connection]]
 #: Size of the values that fill the memory of an evicting cluster.
 CACHED_BYTES = 10_000
 _EXPIRY = 9_999_999_999
+#: Errors that a script can get for a write.
+_REFUSALS = ("MISCONF", "OOM ", REPLICAS_DOWN_OR_FULL)
 
 
 class Mode(enum.Enum):
@@ -173,7 +176,7 @@ class MixedClients:
             has_run = [not str(one).startswith("OOM ") for one in reply]
             request = model.Request("script", list(itertools.compress(request.commands, has_run)))
             reply = list(itertools.compress(reply, has_run))
-        if request.form == "script" and ("MISCONF" in str(reply) or "OOM " in str(reply)):
+        if request.form == "script" and any(text in str(reply) for text in _REFUSALS):
             return False  # each of its writes was refused
         if not _has_failed(reply):
             slot.observe(request, request.normalized(reply), flushes_min)

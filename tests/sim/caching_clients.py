@@ -89,6 +89,8 @@ class CachingClients:
         """Does not wait for replies, so that a partition without a leader delays no other."""
         random = self._random
         while not stop.is_set():
+            while not self._servers.running:  # noqa: ASYNC110 # there is no event for it
+                await trio.sleep(_STEP_S)
             self._keys = [*self._keys[1:], self._new_key()]
             client = self._connect()
             for key in random.sample(self._keys, 2):

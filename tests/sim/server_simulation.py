@@ -7,7 +7,8 @@ Every third history has planned changes only. Its clients must see no error.
 
 With `--mixed`, the clients are those of mixed_clients.py, and most events are moves and splits.
 The servers then evict keys in every third history, and redirect clients in another third.
-The clients of caching_clients.py run beside them.
+The clients of caching_clients.py run beside them. `--all-faults` adds the faults of disks, links
+and power to these histories.
 """
 
 import argparse
@@ -137,7 +138,7 @@ class World:
         else:
             nursery.start_soon(fault, number)
 
-    async def run_mixed(self, mode: Mode) -> None:
+    async def run_mixed(self, mode: Mode, *, has_all_faults: bool) -> None:
         random, stop = self.random, trio.Event()
         clients = MixedClients(self._connect, random, self.levels[0], elements=30, mode=mode)
         caches, stop_caches = CachingClients(self.servers, random), trio.Event()
@@ -146,6 +147,9 @@ class World:
             await clients.flush()
 
         events = [self.drain, self.split, self.kill] * 3 + [flush_all, self.hand_over, self.hold]
+        if has_all_faults:
+            faults = [self.isolate, self.pause, self.break_link, self.fill_disk, self.fail_disk]
+            events += random.sample([*faults, self.lose_power], 4) * 2
         random.shuffle(events)
         async with trio.open_nursery() as background:
             background.start_soon(self._spread_maps)
@@ -155,9 +159,7 @@ class World:
                 nursery.start_soon(self._compare_copies, stop)
                 nursery.start_soon(self._flush_memtables, stop)
                 for event in events:
-                    number = random.choice(self.numbers)
-                    self.trace(f"{event.__name__} {number}")
-                    nursery.start_soon(event, number)
+                    await self.inject(event, nursery, is_planned=False)
                     await trio.sleep(random.uniform(0, 2))
                 stop.set()
             await self._settle(with_leaders=True)
@@ -175,6 +177,8 @@ class World:
 
     @asynccontextmanager
     async def _connect(self, port: int = 0) -> AsyncIterator[Client]:
+        while not self.servers.running:  # noqa: ASYNC110 # there is no event for it
+            await trio.sleep(0.1)
         running = list(self.servers.running)
         named = [number for number in running if client_port(number) == port]
         client = self.servers.connect(self.random.choice(named or running))
@@ -225,14 +229,15 @@ class World:
                         found = []
 
     async def _compare_copies(self, stop: trio.Event) -> None:
-        """Each comparison must end, and none may find a difference."""
+        """Each comparison must end, and find no difference. A failing disk can damage a copy."""
         while not stop.is_set():
             await trio.sleep(0.4)
             async with self._connect() as client:
                 (reply,) = await ask(client, ("MERIDIAN", "REPAIR", self._choose_partition()))
             if not isinstance(reply, Error):
                 found = json.loads(reply)
-                assert not (found["wrong"] or found["disputed"]), f"the copies differ: {found}"
+                is_wrong = found["wrong"] and not self.counts["fail_disk"]
+                assert not (is_wrong or found["disputed"]), f"the copies differ: {found}"
                 self.counts["comparisons"] += len(found["equal"]) > 1
 
     async def _flush_memtables(self, stop: trio.Event) -> None:
@@ -454,6 +459,7 @@ def run_seed(
     *,
     is_mixed: bool = False,
     is_on_disk: bool = False,
+    has_all_faults: bool = False,
 ) -> Counter[str]:
     """Runs one history, and returns what has happened in it.
 
@@ -471,7 +477,10 @@ def run_seed(
             **_options_of(mode, random),
         ) as servers:
             world = World(servers, random, trace)
-            await (world.run_mixed(mode) if is_mixed else world.run(is_planned=seed % 3 == 0))
+            if is_mixed:
+                await world.run_mixed(mode, has_all_faults=has_all_faults)
+            else:
+                await world.run(is_planned=seed % 3 == 0)
         # With a volatile policy, OOM is right while keys without an expiry fill a node.
         refused_max = world.counts["replies"] // 20 if mode is Mode.EVICTING else 0
         assert world.counts["OOM"] <= refused_max, f"{world.counts['OOM']} replies were OOM"
@@ -491,6 +500,7 @@ def run_seed(
         if is_on_disk:
             keep_on_disk(monkeypatch)
         flags = f"--first {seed} --trace" + " --mixed" * is_mixed + " --on-disk" * is_on_disk
+        flags += " --all-faults" * has_all_faults
         return run_in_virtual_time(run, seed, f"python -m tests.sim.server_simulation {flags}")
 
 
@@ -501,7 +511,10 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="print the faults and the logs")
     parser.add_argument("--mixed", action="store_true", help="all data types and FLUSHALL")
     parser.add_argument("--on-disk", action="store_true", help="collections stay on disk")
+    parser.add_argument("--all-faults", action="store_true", help="of disks, links and power")
     options = parser.parse_args()
+    if options.all_faults and not options.mixed:
+        parser.error("--all-faults needs --mixed; the other histories have these faults anyway")
     if not options.trace:
         logging.disable(logging.ERROR)
     run = functools.partial(
@@ -509,6 +522,7 @@ def main() -> int:
         trace=print if options.trace else None,
         is_mixed=options.mixed,
         is_on_disk=options.on_disk,
+        has_all_faults=options.all_faults,
     )
     return run_seeds(run, range(options.first, options.first + options.seeds))
 

@@ -55,6 +55,13 @@ def test_collections_on_disk_survive_moves_splits_and_kills(seed: int) -> None:
     assert run_seed(seed, is_mixed=True, is_on_disk=True)["replies"] > 100
 
 
+@pytest.mark.slow
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", effort([0], range(30)))
+def test_all_data_types_survive_faults_of_disks_links_and_power(seed: int) -> None:
+    assert run_seed(seed, is_mixed=True, has_all_faults=True)["replies"] > 100
+
+
 def repeat_unanswered_writes(patch: pytest.MonkeyPatch) -> None:
     lose = Forwarding._lose
 
