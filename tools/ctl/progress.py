@@ -83,6 +83,20 @@ def note_lines(plan: Plan) -> Iterator[Line]:
         yield Line(f"note: {note}", {"event": "note", "text": note})
 
 
+def lagging_lines(status: Status) -> Iterator[Line]:
+    """Yields a note for each datacenter with copies that are not in sync.
+
+    A move that only adds remote copies ends before they have any data.
+    """
+    for it in status.datacenters:
+        if it.in_sync < it.copies:
+            note = (
+                f"datacenter {it.name} has only {it.in_sync} of {it.copies} copies in sync."
+                " meridian-ctl status shows their progress"
+            )
+            yield Line(f"note: {note}", {"event": "note", "text": note})
+
+
 def wait_applied(cluster: Cluster, outcome: Document, pace: Pace) -> None:
     """Waits until the server's own map has a change, or until the server has no map.
 

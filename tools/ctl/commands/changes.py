@@ -20,6 +20,7 @@ from tools.ctl.probes import find_running
 from tools.ctl.progress import (
     Pace,
     drain_line,
+    lagging_lines,
     moves_lines,
     note_lines,
     wait_applied,
@@ -245,6 +246,7 @@ def run_commit(options: argparse.Namespace) -> Iterator[Line]:
             wait_applied(cluster, document, Pace())
             yield from watch_moves(cluster, Pace())
             yield from note_lines(cluster.plan())
+            yield from lagging_lines(cluster.status())
         elif (status := cluster.status()).moves.items:
             summary = next(moves_lines(status.moves, labels(status.names), 0))
             yield Line(summary, {"moving": len(status.moves.items)})

@@ -185,20 +185,36 @@ def test_without_copies_a_switchover_does_not_wait_for_voters_in_other_datacente
     assert ran(cluster, capsys, "datacenter", "switchover", "dc1", "--wait")[0] == 0
 
 
+def with_copies_in_sync(current: ClusterMap, *numbers: int) -> FakeCluster:
+    cluster = fake_cluster(current)
+    reports = dict(cluster.figures.control.reports)
+    for node, report in reports.items():
+        led = report.partitions
+        remote = [RemoteReport(it.number, node_id(copy), 0) for it in led for copy in numbers]
+        reports[node] = CopiesReport(report.copies, led, remote=tuple(remote))
+    control = attrs.evolve(cluster.figures.control, reports=reports)
+    cluster.figures = attrs.evolve(cluster.figures, control=control)
+    return cluster
+
+
+@pytest.mark.parametrize("in_sync", [(), (3,), (3, 4, 5)])
+def test_commit_says_that_remote_copies_are_not_in_sync_after_the_moves(
+    capsys: pytest.CaptureFixture[str], in_sync: tuple[int, ...]
+) -> None:
+    cluster = with_copies_in_sync(with_copies(), *in_sync)
+    code, lines, _ = ran(cluster, capsys, "commit", "--wait")
+    note = f"note: datacenter dc2 has only {128 * len(in_sync)} of 384 copies in sync"
+    assert code == 0
+    assert [line.split(".")[0] for line in lines if "dc2" in line] == [note] * (len(in_sync) < 3)
+
+
 @pytest.mark.parametrize(("count", "expected"), [(3, 0), (4, 1)])
 def test_waiting_for_more_copies_than_nodes_fails(
     capsys: pytest.CaptureFixture[str], count: int, expected: int
 ) -> None:
     current = run(with_copies(), SetCopies("dc2", count))
     current = finish_moves(run(current, make_cluster_plan(current, current.members).command))
-    cluster = fake_cluster(current)
-    reports = dict(cluster.figures.control.reports)
-    for node, report in reports.items():
-        led = report.partitions
-        remote = [RemoteReport(it.number, node_id(copy), 0) for it in led for copy in (3, 4, 5)]
-        reports[node] = CopiesReport(report.copies, led, remote=tuple(remote))
-    control = attrs.evolve(cluster.figures.control, reports=reports)
-    cluster.figures = attrs.evolve(cluster.figures, control=control)
+    cluster = with_copies_in_sync(current, 3, 4, 5)
     code, _, complaint = ran(cluster, capsys, "datacenter", "copies", "dc2", str(count), "--wait")
     assert code == expected
     assert ("dc2 has only 384 of 512 copies" in complaint) == bool(expected)
