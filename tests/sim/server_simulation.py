@@ -149,7 +149,7 @@ class World:
         events = [self.drain, self.split, self.kill] * 3 + [flush_all, self.hand_over, self.hold]
         if has_all_faults:
             faults = [self.isolate, self.pause, self.break_link, self.fill_disk, self.fail_disk]
-            events += random.sample([*faults, self.lose_power], 4) * 2
+            events += random.sample([*faults, self.lose_power], 3) * 2 + [self.fail_log] * 4
         random.shuffle(events)
         async with trio.open_nursery() as background:
             background.start_soon(self._spread_maps)
@@ -320,7 +320,8 @@ class World:
         slots = [slot_of(key.encode()) for key in keys if key.startswith("cached")]
         for number, server in servers.running.items():
             led = sum([server.serving.replicas.by_slot[slot] is not None for slot in slots])
-            assert led * CACHED_BYTES <= _MEMORY_BYTES, f"server {number} exceeds maxmemory"
+            bytes_max = servers.options.get("maxmemory_bytes", 0)
+            assert led * CACHED_BYTES <= bytes_max, f"server {number} exceeds maxmemory"
             self.counts["evicted"] += server.node.context.keyspace.counters.deleted_keys
 
     async def _check_storage(self) -> None:
@@ -420,6 +421,10 @@ class World:
         calls += ["create", "preallocate"]
         await self._fail_calls(number, FailWhile(errno.ENOSPC, lambda call, _: call in calls))
 
+    async def fail_log(self, number: int) -> None:
+        """Makes a leader undo writes, which `fill_disk` rarely does."""
+        await self._fail_calls(number, FailWhile(errno.ENOSPC, lambda call, _: call == "append"))
+
     async def fail_disk(self, number: int) -> None:
         share = self.random.choice((0.03, 0.3))
         rule = FailWhile(errno.EIO, lambda *_: self.random.random() < share)
@@ -446,10 +451,12 @@ def slow_down_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meridian_resp.server.reactor._PAUSE_ALL_S", _SLICE_S / 2)
 
 
-def _options_of(mode: Mode, random: Random) -> dict[str, Any]:
+def _options_of(mode: Mode, random: Random, *, has_all_faults: bool) -> dict[str, Any]:
     if mode is Mode.EVICTING:
         policy = random.choice((EvictionPolicy.VOLATILE_LRU, EvictionPolicy.VOLATILE_TTL))
-        return {"maxmemory_bytes": _MEMORY_BYTES, "maxmemory_policy": policy}
+        # With all faults, a history is about twice as long, and writes twice as many keys.
+        bytes_max = _MEMORY_BYTES * (2 if has_all_faults else 1)
+        return {"maxmemory_bytes": bytes_max, "maxmemory_policy": policy}
     return {"cluster_redirects": mode is Mode.REDIRECTING}
 
 
@@ -474,7 +481,7 @@ def run_seed(
             len(_NUMBERS),
             appendfsync=random.choice(list(AppendFsync)),
             replication_backlog_mb=random.choice((0, 1024)),
-            **_options_of(mode, random),
+            **_options_of(mode, random, has_all_faults=has_all_faults),
         ) as servers:
             world = World(servers, random, trace)
             if is_mixed:

@@ -57,7 +57,7 @@ def test_collections_on_disk_survive_moves_splits_and_kills(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.extended
-@pytest.mark.parametrize("seed", effort([0], range(30)))
+@pytest.mark.parametrize("seed", effort([1], range(30)))
 def test_all_data_types_survive_faults_of_disks_links_and_power(seed: int) -> None:
     assert run_seed(seed, is_mixed=True, has_all_faults=True)["replies"] > 100
 
@@ -120,6 +120,25 @@ def test_mixed_clients_find_drafts_that_compaction_has_dropped(
     with pytest.raises(AssertionError, match=r"a collection has|it has \d+ elements|wrong"):
         for seed in range(20):
             run_seed(seed, is_mixed=True)
+
+
+@pytest.mark.skipif(effort(True, False), reason="takes minutes; make test-long runs it")
+@pytest.mark.slow
+def test_mixed_clients_find_an_undone_write_that_was_acknowledged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    fail = Replicas._fail
+
+    def acknowledge(self: Replicas, failures: list[Any], refusal: str) -> None:
+        if not refusal:
+            fail(self, failures, refusal)
+        for failed in failures if refusal else ():
+            failed.place.release()
+
+    monkeypatch.setattr(Replicas, "_fail", acknowledge)
+    with pytest.raises(AssertionError, match="wrong"):
+        for seed in range(20):
+            run_seed(seed, is_mixed=True, has_all_faults=True)
 
 
 def scan_in_an_order_of_the_node(patch: pytest.MonkeyPatch) -> None:
