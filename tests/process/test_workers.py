@@ -75,6 +75,7 @@ class Server:
 
     def refusal(self, workers: int) -> str:
         with self.started(workers) as main:
+            self.wait_logged("Meridian cannot run")
             assert main.wait_end() == 1
         return self.log.read_text()
 
