@@ -216,10 +216,10 @@ async def ask(connection: Connection, *commands: Command) -> list[Any]:
 
 def may_have_effect(error: Error) -> bool:
     code = error.split()[0]
-    if code in ("CLOSED", "UNKNOWN") or error.endswith("may still take effect"):
+    text = error.partition(" script: ")[0]  # an error in a script ends with the script's name
+    if code in ("CLOSED", "UNKNOWN") or text.endswith("may still take effect"):
         return True
     is_documented = code in ("CLUSTERDOWN", "MISCONF", "EXECABORT", "OOM")
-    text = error.partition(" script: ")[0]  # an error in a script ends with the script's name
     assert is_documented or text.endswith("nothing was done"), f"unexpected error: {error}"
     return False
 

@@ -89,6 +89,8 @@ class World:
         #: The servers that may lose power without breaking a promise.
         is_durable = is_always or self.levels == ["LINEARIZABLE"]
         self._fragile = self.numbers if is_durable else (random.choice(self.numbers),)
+        #: The nodes whose disk has had I/O errors, which can damage their copies.
+        self._failed_disks: set[str] = set()
         latency_s = random.choice((0.001, 0.005, 0.02))
         servers.latency = lambda: random.uniform(0, latency_s)
 
@@ -229,15 +231,15 @@ class World:
                         found = []
 
     async def _compare_copies(self, stop: trio.Event) -> None:
-        """Each comparison must end, and find no difference. A failing disk can damage a copy."""
+        """Each comparison must end. Only a copy on a disk that has failed may be wrong."""
         while not stop.is_set():
             await trio.sleep(0.4)
             async with self._connect() as client:
                 (reply,) = await ask(client, ("MERIDIAN", "REPAIR", self._choose_partition()))
             if not isinstance(reply, Error):
                 found = json.loads(reply)
-                is_wrong = found["wrong"] and not self.counts["fail_disk"]
-                assert not (is_wrong or found["disputed"]), f"the copies differ: {found}"
+                wrong = set(found["wrong"]) - self._failed_disks
+                assert not (wrong or found["disputed"]), f"the copies differ: {found}"
                 self.counts["comparisons"] += len(found["equal"]) > 1
 
     async def _flush_memtables(self, stop: trio.Event) -> None:
@@ -426,6 +428,7 @@ class World:
         await self._fail_calls(number, FailWhile(errno.ENOSPC, lambda call, _: call == "append"))
 
     async def fail_disk(self, number: int) -> None:
+        self._failed_disks.add(node_id(number))
         share = self.random.choice((0.03, 0.3))
         rule = FailWhile(errno.EIO, lambda *_: self.random.random() < share)
         await self._fail_calls(number, rule)
@@ -518,7 +521,7 @@ def main() -> int:
     parser.add_argument("--trace", action="store_true", help="print the faults and the logs")
     parser.add_argument("--mixed", action="store_true", help="all data types and FLUSHALL")
     parser.add_argument("--on-disk", action="store_true", help="collections stay on disk")
-    parser.add_argument("--all-faults", action="store_true", help="of disks, links and power")
+    parser.add_argument("--all-faults", action="store_true", help="add faults to --mixed")
     options = parser.parse_args()
     if options.all_faults and not options.mixed:
         parser.error("--all-faults needs --mixed; the other histories have these faults anyway")

@@ -136,7 +136,7 @@ def test_mixed_clients_find_an_undone_write_that_was_acknowledged(
             failed.place.release()
 
     monkeypatch.setattr(Replicas, "_fail", acknowledge)
-    with pytest.raises(AssertionError, match="wrong"):
+    with pytest.raises(AssertionError, match=r"wrong (reply|elements|fields)"):
         for seed in range(20):
             run_seed(seed, is_mixed=True, has_all_faults=True)
 
