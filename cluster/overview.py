@@ -19,7 +19,7 @@ from cluster.metadata.partition_changes import is_changing_home
 from cluster.metadata.values import ClusterMap, MapPartition, leading_datacenter, voters_wanted
 from cluster.placement.planning import (
     awaited_nodes,
-    blocking_copies,
+    awaited_remote_nodes,
     crowded_partitions,
     new_voters,
     voting_datacenter,
@@ -352,7 +352,7 @@ class Overview:
         if is_changing_home(self._map, partition):
             missing = []  # the new voters have remote copies
         awaited = awaited_nodes(self._map, partition, self._live)
-        blocking = blocking_copies(self._map, partition, self._live)
+        blocking = awaited_remote_nodes(self._map, partition, self._live)
         return Move(
             partition=partition.number,
             state=step,

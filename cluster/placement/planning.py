@@ -320,7 +320,7 @@ def awaited_nodes(
     return sorted(awaited)
 
 
-def blocking_copies(
+def awaited_remote_nodes(
     current: ClusterMap, partition: MapPartition, live: Collection[NodeId]
 ) -> list[NodeId]:
     """Returns the nodes that are down and keep `copies_to_drop` from ending a move."""
@@ -328,6 +328,7 @@ def blocking_copies(
     awaited: set[NodeId] = set()
     for name, placed in partition.placements:
         leaving, staying = replaced.intersection(placed), set(replicas_in(partition.target, name))
+        # If all old copies are down, one live copy that stays is enough.
         if leaving and (staying.isdisjoint(live) or not leaving.isdisjoint(live)):
             awaited |= staying.difference(live)
     return sorted(awaited)

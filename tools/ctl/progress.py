@@ -80,7 +80,11 @@ def troubles_line(status: Status) -> Line:
 def note_lines(plan: Plan) -> Iterator[Line]:
     """Yields what the plan leaves out, and why."""
     for note in plan.notes:
-        yield Line(f"note: {note}", {"event": "note", "text": note})
+        yield _note_line(note)
+
+
+def _note_line(note: str) -> Line:
+    return Line(f"note: {note}", {"event": "note", "text": note})
 
 
 def lagging_lines(status: Status) -> Iterator[Line]:
@@ -94,7 +98,7 @@ def lagging_lines(status: Status) -> Iterator[Line]:
                 f"datacenter {it.name} has only {it.in_sync} of {it.copies} copies in sync."
                 " meridian-ctl status shows their progress"
             )
-            yield Line(f"note: {note}", {"event": "note", "text": note})
+            yield _note_line(note)
 
 
 def wait_applied(cluster: Cluster, outcome: Document, pace: Pace) -> None:
